@@ -71,6 +71,28 @@ impl LedgerRecord {
             wal: None,
         })
     }
+
+    /// Returns this record with the end, the ensembles and the repair ranges of `closed`.
+    #[must_use]
+    pub fn closed_as(self, closed: ClosedLedger) -> Self {
+        let state = LedgerState::Closed { last: closed.last, length: closed.length };
+        Self { state, fragments: closed.fragments, repair: closed.repair, resumable: false, ..self }
+    }
+
+    /// Returns the summary of this ledger without its entries.
+    #[must_use]
+    pub fn emptied(&self) -> ClosedLedger {
+        ClosedLedger {
+            id: self.id,
+            last: None,
+            length: 0,
+            term: self.term,
+            quorum: self.quorum,
+            fragments: self.fragments[..1].to_vec(),
+            repair: Vec::new(),
+            wal: None,
+        }
+    }
 }
 
 /// What a ledger is for.

@@ -2,12 +2,11 @@
 //! [`crate::registry::rollback_detection`]). Ledgers in the restored metadata may have been closed, moved or
 //! deleted after the backup, and no record of that remains.
 //!
-//! If a ledger is open in the restored metadata and any bookie reports it as deleted, recovery closes it as
-//! empty, even if other bookies missed the deletion. The exception is a ledger that may have been offloaded
-//! and is still readable there: it is left unchanged, and its topic stays unavailable. A closed ledger that
-//! was deleted after the backup has no entries, and a subscription positioned in it waits until an operator
-//! skips it. `has_accepted_loss` is true for all ledgers from before the rollback, so that cursor recovery
-//! knows that subscriptions may be missing.
+//! `accept-metadata` removes the deleted ledgers from the metadata. Earlier releases of it did not, so recovery closes
+//! an open ledger as empty if any bookie reports it as deleted. The exception is a ledger that may have been
+//! offloaded: it is left unchanged, and its topic stays unavailable until the command has run again.
+//! `has_accepted_loss` is true for all ledgers from before the rollback, so that cursor recovery knows that
+//! subscriptions may be missing.
 
 use crate::grpc::health::Health;
 use crate::rpc::{
@@ -78,8 +77,8 @@ impl BookieRpc for RollbackBookies {
                     tracing::warn!(
                         code = %Code::LEDGERS_MISSING, %ledger,
                         "ledger was deleted after the metadata backup and may be in the object store, so it \
-                         is not closed as empty and its topic stays unavailable; see \
-                         docs/operations/recovery.md"
+                         is not closed as empty and its topic stays unavailable. Stop the brokers, and run \
+                         `geminga admin accept-metadata --yes`"
                     );
                     Err(ControlError::Tombstoned)
                 }

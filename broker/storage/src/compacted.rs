@@ -13,6 +13,10 @@
 //!
 //! The words have a bit for each message of a batch that was kept. There are none if all were kept.
 
+mod unlisted;
+
+pub use unlisted::{UnlistedView, describe_unlisted};
+
 use crate::codec::{Reader, put_bytes, put_position, put_varint};
 use crate::cursor::Span;
 pub use crate::managed_ledger::side::summary::{Summary, ViewTimes};
@@ -48,14 +52,7 @@ impl ViewWriter {
     /// Starts the view of the entries below `horizon`.
     #[must_use]
     pub fn new(ledger: SideWriter, horizon: Position, times: ViewTimes) -> Self {
-        let summary = Summary {
-            horizon,
-            entries: 0,
-            last_batch_index: None,
-            spans: Vec::new(),
-            is_abridged: false,
-            times,
-        };
+        let summary = Summary::empty(horizon, times);
         Self { ledger, block: Vec::new(), trailer: Vec::new(), summary, last_timestamp_ms: 0 }
     }
 
@@ -70,10 +67,7 @@ impl ViewWriter {
         last_batch_index: Option<u32>,
     ) -> Result<(), SideError> {
         put_entry(&mut self.block, entry);
-        let (position, summary) = (entry.read.position, &mut self.summary);
-        summary.spans.pop_if(|span| span.ledger == position.ledger);
-        summary.spans.push(Span { ledger: position.ledger, entries: position.entry.0 + 1 });
-        (summary.entries, summary.last_batch_index) = (summary.entries + 1, last_batch_index);
+        self.summary.push(entry.read.position, last_batch_index);
         self.last_timestamp_ms = entry.read.entry.header.timestamp_ms;
         if self.block.len() >= BLOCK_BYTES { self.end_block().await } else { Ok(()) }
     }

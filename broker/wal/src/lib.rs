@@ -41,4 +41,4 @@ pub use check::{Checked, check, may_hold_entries};
 pub use deps::{Config, Deps};
 pub use error::WalError;
 pub use ledgers::{Host, Peers, Router, Stats};
-pub use rollback::adopt_manifests;
+pub use rollback::{Held, Logs, adopt_manifests};

@@ -18,7 +18,7 @@ use super::plan::MemberStatus;
 use super::status::BookieStatuses;
 use crate::record::LedgerRecord;
 use crate::registry::record::{BookieRecord, NodeState};
-use crate::registry::settings::FreeSpace;
+use crate::registry::settings::{FreeSpace, ScrubReport};
 use crate::rpc::BookieRef;
 use geminga_common::ids::{BookieId, LedgerId};
 use geminga_common::metadata::keys::Keys;
@@ -166,6 +166,7 @@ pub async fn remove(
                 Op::put(stored.key, gone),
                 Op::delete(keys.drain(id)),
                 Op::delete(FreeSpace::key(keys, id)),
+                Op::delete(ScrubReport::key(keys, id)),
             ],
         };
         if let TxnOutcome::Committed(_) = store.txn(txn).await? {

@@ -1,7 +1,7 @@
 //! `geminga admin accept-metadata`: reports which bookies have detected a metadata rollback, lets them
-//! resume, and finds the ledgers and the manifests of write-ahead logs that have moved since the backup.
+//! resume, and corrects the metadata for the data that has moved or been deleted since the backup.
 
-use crate::cli::AcceptMetadataArgs;
+use crate::cli::{AcceptMetadataArgs, StorageArgs, StorageRole};
 use crate::config::{self, broker::Config};
 use crate::failure;
 use crate::storage::Storage;
@@ -13,42 +13,93 @@ use geminga_bookie_client::registry::rollback_detection::{self, Waiting};
 use geminga_bookie_client::repair::locate::{Locator, wait_for_bookies};
 use geminga_common::clock::SystemClock;
 use geminga_common::error::{Code, Coded};
-use geminga_common::metadata::clusters;
 use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::session::{Session, Settings};
+use geminga_common::metadata::{MetadataStore, clusters};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::{OpenError, Tier};
-use geminga_recovery::rollback::{self, AcceptError, RelocateError, Relocation};
+use geminga_recovery::rollback::{self, Logs, Reconciliation, RelocateError, Relocation, Report, View};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+const LEASE: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(200);
+
 /// Reports the metadata rollback that bookies detected, and accepts it if `--yes` was given.
 pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
-    let storage = crate::storage::of_cluster(args.config.as_deref(), &tasks).await?;
-    let (meta, keys) = (&*storage.metadata, Keys::new(&storage.cluster));
+    let is_standalone = matches!(args.role, StorageRole::Standalone);
+    if args.data_dir.is_some() && !is_standalone {
+        return Err(failure::coded(Code::CONFIG_INVALID, "--data-dir needs --role standalone"));
+    }
+    let place = StorageArgs { role: args.role, config: args.config.clone(), data_dir: args.data_dir.clone() };
+    let storage = Storage::open(&place, &tasks).await?;
+    if !args.yes || is_standalone {
+        return accept(&args, &storage, &tasks).await;
+    }
+    let keys = vec![(correction_key(&Keys::new(&storage.cluster)), Default::default())];
+    let lease = Session::start(
+        storage.metadata.clone(),
+        SystemClock::shared(),
+        Settings { ttl: LEASE, keys },
+        &tasks,
+    )
+    .await;
+    let lease = lease.context("GM-5001: getting a lease from the metadata store")?;
+    let accepted = accept(&args, &storage, &tasks).await;
+    lease.end().await;
+    tasks.stop();
+    accepted
+}
+
+/// The key that exists while the command corrects the metadata.
+fn correction_key(keys: &Keys) -> String {
+    keys.cfg("rollback.correcting")
+}
+
+/// Keeps a broker from starting while the command runs. A supervisor may start it as soon as the bookies resume.
+pub(crate) async fn wait_for_correction(metadata: &dyn MetadataStore, keys: &Keys) {
+    let mut has_logged = false;
+    // The broker's next steps handle a failure of the metadata store.
+    while matches!(metadata.get(&correction_key(keys)).await, Ok(Some(_))) {
+        if !std::mem::replace(&mut has_logged, true) {
+            tracing::info!("waiting for `geminga admin accept-metadata` to end");
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn accept(args: &AcceptMetadataArgs, storage: &Storage, tasks: &TaskGroup) -> anyhow::Result<()> {
+    let is_standalone = matches!(args.role, StorageRole::Standalone);
+    let meta = &*storage.metadata;
+    let keys = Keys::new(&storage.cluster);
     let failed = |error: geminga_common::metadata::MetaError| {
         let doing = format!("reading the metadata of cluster {}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))
     };
     let all = rollback_detection::waiting(meta, &keys).await.map_err(failed)?;
     let mut out = std::io::stdout();
-    // Without bookies, nothing detects a rollback, so one is assumed.
-    let has_bookies = clusters::has_bookies(meta, &storage.cluster).await.map_err(failed)?;
-    let is_assumed =
-        !has_bookies && !meta.list_keys(&keys.object_store(), None, 1).await.map_err(failed)?.is_empty();
+    // Without bookies, nothing detects a rollback, so one is assumed. A standalone server's is rolled back too.
+    let has_bookies =
+        !is_standalone && clusters::has_bookies(meta, &storage.cluster).await.map_err(failed)?;
+    let has_store = storage.offload.enabled()
+        || !meta.list_keys(&keys.object_store(), None, 1).await.map_err(failed)?.is_empty();
+    let is_assumed = !has_bookies && has_store;
+    if is_standalone && !is_assumed {
+        return Ok(writeln!(out, "the server has no object store, so nothing needs to be corrected")?);
+    }
     if all.is_empty() && !is_assumed {
         writeln!(out, "no bookie of cluster {} has detected a metadata rollback", storage.cluster)?;
-        return match rollback::require_no_brokers(meta, &keys).await {
-            // An earlier run may have been interrupted, or have missed a bookie.
-            Ok(()) if args.yes => relocate(&args, &storage, &all, &tasks).await,
-            Ok(()) | Err(AcceptError::Running(_)) => Ok(()),
-            Err(error) => Err(failure::coded(error.code(), error)),
-        };
+        // A bookie that crashed can miss one, and an earlier run may have been interrupted. So `--yes` still acts.
+        if !args.yes {
+            return Ok(());
+        }
+    } else {
+        write!(out, "{}", report(&all))?;
     }
-    write!(out, "{}", report(&all))?;
     if !args.yes {
         return Err(failure::coded(
             Code::PRECONDITION_FAILED,
@@ -61,20 +112,24 @@ pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
         failure::coded(error.code(), format_args!("{doing}: {error}"))
     })?;
     if is_assumed {
-        adopt_logs(&storage, &tasks).await?;
-        return Ok(writeln!(out, "accepted: start the brokers")?);
+        correct(args, storage, &all, tasks).await?;
+        return Ok(writeln!(
+            out,
+            "accepted: start the {}",
+            if is_standalone { "server" } else { "brokers" }
+        )?);
     }
     writeln!(out, "accepted: running bookies resume within seconds, and stopped ones when they start")?;
-    relocate(&args, &storage, &all, &tasks).await
+    correct(args, storage, &all, tasks).await
 }
 
 const AGAIN: &str = "repeat this command before you start the brokers";
 
-async fn adopt_logs(storage: &Storage, tasks: &TaskGroup) -> anyhow::Result<()> {
+async fn adopt_logs(storage: &Storage, tasks: &TaskGroup) -> anyhow::Result<Logs> {
     let Storage { metadata, cluster, offload, .. } = storage;
     let logs = metadata.list_keys(&Keys::new(cluster).wals_prefix(), None, 1).await;
     if logs.with_context(|| format!("GM-5001: cannot list the write-ahead logs; {AGAIN}"))?.is_empty() {
-        return Ok(());
+        return Ok(Logs::default());
     }
     let (clock, unopened) = (SystemClock::shared(), |error: OpenError| {
         failure::coded(error.code(), format_args!("{error}; {AGAIN}"))
@@ -92,20 +147,25 @@ async fn adopt_logs(storage: &Storage, tasks: &TaskGroup) -> anyhow::Result<()> 
         clock,
         rollback::WalConfig::default(),
     ));
-    let count = rollback::adopt_manifests(&deps).await;
-    let count = count.map_err(|error| failure::coded(error.code(), format_args!("{error}; {AGAIN}")))?;
-    Ok(writeln!(std::io::stdout(), "brought {count} write-ahead logs up to date")?)
+    let logs = rollback::adopt_manifests(&deps).await;
+    let logs = logs.map_err(|error| failure::coded(error.code(), format_args!("{error}; {AGAIN}")))?;
+    writeln!(std::io::stdout(), "brought {} write-ahead logs up to date", logs.count())?;
+    Ok(logs)
 }
 
-async fn relocate(
+async fn correct(
     args: &AcceptMetadataArgs,
     storage: &Storage,
     waiting: &[Waiting],
     tasks: &TaskGroup,
 ) -> anyhow::Result<()> {
-    adopt_logs(storage, tasks).await?;
-    let (keys, mut out) = (Keys::new(&storage.cluster), std::io::stdout());
-    writeln!(out, "searching the bookies for ledgers that have moved")?;
+    let logs = adopt_logs(storage, tasks).await?;
+    if matches!(args.role, StorageRole::Standalone) {
+        return reconcile(storage, None, &logs).await;
+    }
+    let keys = Keys::new(&storage.cluster);
+    let mut out = std::io::stdout();
+    writeln!(out, "searching for ledgers that have moved")?;
     let config: Config = config::load("broker", args.config.as_deref(), &[])?;
     let registry = Registry::start(storage.metadata.clone(), keys.clone(), tasks).await;
     let registry = registry.with_context(|| format!("GM-5001: cannot list the bookies; {AGAIN}"))?;
@@ -113,9 +173,8 @@ async fn relocate(
     let (bookies, silent) = wait_for_bookies(&rpc, &registry, waiting).await;
     let locator = Locator { rpc: &rpc, bookies, is_complete: silent.is_empty() };
     let op_id = OpId(Rng::from_system().next_u64());
-    let count = Relocation { locator, metadata: &*storage.metadata, keys: &keys, op_id }.run().await;
-    tasks.stop();
-    let count = count.map_err(|error| {
+    let relocation = Relocation { locator, metadata: &*storage.metadata, keys: &keys, op_id };
+    let count = relocation.run().await.map_err(|error| {
         let code = match &error {
             RelocateError::Metadata(error) => error.code(),
             RelocateError::Bookie(_) => Code::NOT_ENOUGH_BOOKIES,
@@ -129,13 +188,73 @@ async fn relocate(
             "warning: bookie {bookie} did not answer. Unless it is lost, make it reachable and {AGAIN}"
         )?;
     }
-    Ok(())
+    reconcile(storage, Some(&relocation.locator), &logs).await
+}
+
+async fn reconcile(storage: &Storage, locator: Option<&Locator<'_>>, logs: &Logs) -> anyhow::Result<()> {
+    let reconciliation = Reconciliation {
+        meta: &*storage.metadata,
+        cluster: &storage.cluster,
+        stores: &storage.open_stores()?,
+        locator,
+        logs,
+        clock: &*SystemClock::shared(),
+        grace_ms: storage.offload.removal_grace_ms(),
+        op_id: OpId(Rng::from_system().next_u64()),
+    };
+    let report = reconciliation.run().await;
+    print_corrections(
+        &report.map_err(|error| failure::coded(error.code(), format_args!("{error}; {AGAIN}")))?,
+    )
+}
+
+/// Fails if a topic or cursor log could not be corrected.
+fn print_corrections(report: &Report) -> anyhow::Result<()> {
+    let mut out = std::io::stdout();
+    for place in &report.adopted {
+        writeln!(out, "adopted the object store {place}, which was first used after the backup")?;
+    }
+    for (topic, changes) in &report.topics {
+        if changes.attached > 0 {
+            writeln!(out, "{topic}: attached {} offloaded ledgers", changes.attached)?;
+        }
+        if changes.removed > 0 {
+            writeln!(out, "{topic}: removed {} ledgers of which no copy remains", changes.removed)?;
+        }
+        match changes.view {
+            View::Unchanged => {}
+            View::Replaced => writeln!(out, "{topic}: attached a later compacted view")?,
+            View::Lost => {
+                writeln!(out, "warning: {topic}: its compacted view was deleted, and no later one was found")?
+            }
+        }
+    }
+    if report.continued_logs > 0 {
+        writeln!(out, "continued {} cursor logs in later ledgers", report.continued_logs)?;
+    }
+    if report.lost_logs > 0 {
+        writeln!(
+            out,
+            "warning: {} cursor logs were deleted. Their subscriptions start again at the earliest message when \
+             their consumers connect",
+            report.lost_logs
+        )?;
+    }
+    for (name, error) in &report.failures {
+        writeln!(out, "{name}: {}: {error}", error.code())?;
+    }
+    let Some((name, error)) = report.failures.first() else { return Ok(()) };
+    let count = report.failures.len();
+    Err(failure::coded(
+        error.code(),
+        format_args!("cannot correct {count} records, such as {name}: {error}; {AGAIN}"),
+    ))
 }
 
 fn report(all: &[Waiting]) -> String {
     let mut text = String::from(match all {
         [] => {
-            "the cluster has no bookies, so it cannot detect a rollback. Continue only if the metadata was restored.\n"
+            "without separate bookies, Geminga cannot detect a rollback. Continue only if the metadata was restored.\n"
         }
         _ => "the metadata is older than the version that these bookies have seen:\n",
     });
@@ -156,9 +275,7 @@ fn report(all: &[Waiting]) -> String {
         "Accepting it discards all metadata changes made since then:\n\
          - Topics, subscriptions and ledgers created later are forgotten. Bookies keep their data.\n\
          - Messages that were acknowledged since then may be lost.\n\
-         - A subscription positioned in a ledger that was deleted since then waits until you skip it ahead.\n\
-         - A topic whose open ledger was offloaded since then cannot be opened. In the storage class `object`\n  \
-         it opens without that ledger's messages.\n\
+         - Ledgers that were offloaded since then are attached again. Those that were deleted stay deleted.\n\
          - Every topic gets the subscription `lost-cursors`, which retains all messages until deleted.\n",
     );
     text

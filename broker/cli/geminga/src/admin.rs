@@ -1,20 +1,15 @@
 //! `geminga admin`: dispatches the subcommands, and implements `remove-bookie`, `storage fsck` and `storage
 //! rebuild`.
 
-use crate::cli::{
-    AdminCommand, FsckArgs, RebuildArgs, RemoveBookieArgs, StorageArgs, StorageCommand, StorageRole,
-};
+use crate::cli::{AdminCommand, FsckArgs, RebuildArgs, RemoveBookieArgs, StorageArgs, StorageCommand};
 use crate::storage::Storage;
 use crate::{failure, process};
 use geminga_bookie_client::repair::decommission::{self, Removed};
 use geminga_common::clock::SystemClock;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::BookieId;
-use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
-use geminga_offload::blob::store;
-use geminga_offload::meters::Meters;
 use geminga_recovery::{Store, fsck, rebuild};
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -110,30 +105,13 @@ async fn open_storage(
     args: &StorageArgs,
     tasks: &TaskGroup,
 ) -> anyhow::Result<(Storage, Vec<Store>, String)> {
-    let storage = match args.role {
-        StorageRole::Broker => crate::storage::of_cluster(args.config.as_deref(), tasks).await?,
-        StorageRole::Standalone => {
-            crate::standalone::storage(args.config.as_deref(), args.data_dir.as_deref(), tasks)?
-        }
-    };
-    let invalid = |error: &dyn std::fmt::Display| failure::coded(Code::CONFIG_INVALID, error);
-    storage.offload.validate().map_err(|error| invalid(&error))?;
+    let storage = Storage::open(args, tasks).await?;
+    let stores = storage.open_stores()?;
     anyhow::ensure!(
         storage.offload.enabled(),
         "GM-6004: offload.url is not set. Pass the broker's or standalone server's configuration with \
          --config"
     );
-    let clock = SystemClock::shared();
-    let meters = Meters::new(clock.clone());
-    let mut stores = Vec::new();
-    for (name, config) in storage.offload.each_store() {
-        let blobs = store::open(&config, clock.clone(), &meters, LowPriorityPool::inline());
-        stores.push(Store {
-            name,
-            place: config.location(),
-            blobs: blobs.map_err(|error| invalid(&name.label(error)))?,
-        });
-    }
     let places = stores.iter().map(|store| &store.place[..]).collect::<Vec<_>>().join(", ");
     Ok((storage, stores, places))
 }

@@ -91,6 +91,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         if config.service.default_class() == StorageClass::Bookkeeper {
             metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::Bookies).await;
         }
+        crate::accept_metadata::wait_for_correction(&*metadata, &Keys::new(&config.cluster)).await;
         let measured = MeasuredStore::wrap(metadata.clone(), &config.cluster, SystemClock::shared());
         let (broker, addresses, session) =
             start_broker(&config, measured, &traffic, &tasks, &base_tasks).await?;

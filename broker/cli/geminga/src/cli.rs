@@ -296,7 +296,7 @@ pub(crate) enum AdminCommand {
     ///
     /// Reports what is lost, and changes nothing without `--yes`. The server must be stopped.
     AcceptLoss(AcceptLossArgs),
-    /// Let a cluster continue after its metadata was rolled back.
+    /// Let a cluster or standalone server continue after its metadata was rolled back.
     ///
     /// Use this only if no newer metadata can be restored. Reports the consequences, and changes nothing
     /// without `--yes`.
@@ -354,9 +354,15 @@ pub(crate) struct AcceptLossArgs {
 /// Flags of `admin accept-metadata`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AcceptMetadataArgs {
-    /// A broker's configuration file. Its `[broker]` table gives the cluster name and the metadata store.
+    /// The table of the configuration file to read: `[broker]` or `[standalone]`.
+    #[arg(long, value_enum, default_value = "broker")]
+    pub(crate) role: StorageRole,
+    /// Configuration file (TOML). It must name the metadata store and all object stores.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
+    /// A standalone server's data directory. Default: `data_dir` of its configuration.
+    #[arg(long)]
+    pub(crate) data_dir: Option<PathBuf>,
     /// Accept the rollback. All later metadata changes are discarded.
     #[arg(long)]
     pub(crate) yes: bool,

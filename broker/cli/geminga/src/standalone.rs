@@ -335,7 +335,11 @@ async fn start_broker(
     let session = session::Settings { ttl: LEASE, keys: Vec::new() };
     let session = Session::start(metadata.clone(), clock.clone(), session, storage_tasks).await?;
     let one = QuorumSpec::new(1, 1, 1).expect("1/1/1 is a quorum");
-    for follow in [geminga_bookie::node::follow_watermark, geminga_bookie::node::follow_level] {
+    for follow in [
+        geminga_bookie::node::follow_watermark,
+        geminga_bookie::node::follow_level,
+        geminga_bookie::node::report_scrubs,
+    ] {
         follow(metadata.clone(), Keys::new(&config.broker.cluster), bookie, tasks);
     }
     let rpc = InProcess::new([bookie.clone()]);

@@ -1,9 +1,16 @@
 //! The stores on which the offline admin commands work.
 
+use crate::cli::{StorageArgs, StorageRole};
 use crate::config::broker::Config;
-use crate::{config, metadata};
+use crate::{config, failure, metadata};
+use geminga_common::clock::SystemClock;
+use geminga_common::error::Code;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::tasks::TaskGroup;
+use geminga_offload::blob::store;
+use geminga_offload::meters::Meters;
+use geminga_recovery::Store;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +21,33 @@ pub(crate) struct Storage {
     pub(crate) offload: geminga_offload::Config,
     /// A standalone server's data directory lock. While it is held, no other process can open the metadata.
     pub(crate) lock: Option<Box<dyn std::any::Any + Send + Sync>>,
+}
+
+impl Storage {
+    /// Opens the metadata of a cluster, or of a stopped standalone server.
+    pub(crate) async fn open(args: &StorageArgs, tasks: &TaskGroup) -> anyhow::Result<Self> {
+        match args.role {
+            StorageRole::Broker => of_cluster(args.config.as_deref(), tasks).await,
+            StorageRole::Standalone => {
+                crate::standalone::storage(args.config.as_deref(), args.data_dir.as_deref(), tasks)
+            }
+        }
+    }
+
+    /// Opens the configured object stores, without a request.
+    pub(crate) fn open_stores(&self) -> anyhow::Result<Vec<Store>> {
+        let invalid = |error: &dyn std::fmt::Display| failure::coded(Code::CONFIG_INVALID, error);
+        self.offload.validate().map_err(|error| invalid(&error))?;
+        let clock = SystemClock::shared();
+        let meters = Meters::new(clock.clone());
+        let mut stores = Vec::new();
+        for (name, config) in self.offload.each_store().into_iter().filter(|_| self.offload.enabled()) {
+            let blobs = store::open(&config, clock.clone(), &meters, LowPriorityPool::inline());
+            let blobs = blobs.map_err(|error| invalid(&name.label(error)))?;
+            stores.push(Store { name, place: config.location(), blobs });
+        }
+        Ok(stores)
+    }
 }
 
 /// Opens a cluster's metadata for an admin command.

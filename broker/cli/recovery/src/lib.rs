@@ -7,6 +7,7 @@
 //! | [`loss_survey`] | `accept-loss` | Reports which entries a standalone server has lost |
 //! | [`rollback`] | `accept-metadata` | Resumes a cluster whose metadata was rolled back |
 
+mod adoption;
 pub mod fsck;
 mod lists;
 pub mod loss_survey;
@@ -16,5 +17,6 @@ mod running_brokers;
 mod store;
 #[cfg(test)]
 mod tests;
+mod uploader;
 
 pub use store::Store;

@@ -130,6 +130,10 @@ impl TopicState {
     pub(super) fn restore(&mut self, attachments: &Attachments) {
         let start = attachments.get(&AttachmentKey::LogStart).and_then(|stored| LogStart::decode(stored));
         self.start = start.unwrap_or(LogStart::NONE);
+        // After a metadata rollback, the start can be beyond the end. New messages must not be below it.
+        if let Some(ledgers) = self.log.ledgers() {
+            ledgers.skip_to_index(self.start.index);
+        }
         self.set_aside =
             attachments.get(&AttachmentKey::SetAside).and_then(|stored| SetAside::decode(stored));
     }

@@ -35,7 +35,8 @@ pub enum ReadError {
     Unlisted(Code, String),
     /// A quorum of bookies reports that a confirmed entry does not exist. This is data loss; never skip it.
     #[error(
-        "entry {0} was acknowledged but is missing. On a standalone server, `geminga admin accept-loss` \
+        "entry {0} was acknowledged but is missing. If the metadata was restored from a backup, stop the brokers and run \
+         `geminga admin accept-metadata --yes`. On a standalone server, `geminga admin accept-loss` \
          lists the missing data and continues without it"
     )]
     Missing(Position),

@@ -1,10 +1,10 @@
-//! After a metadata rollback, makes the ledgers of all topics name the bookies that hold them now. Brokers must not
-//! have started yet. The ledgers of cursor logs are not rebalanced, and are left alone.
+//! After a metadata rollback, makes the ledgers of all topics and cursor logs name the bookies that hold them now.
+//! Brokers must not have started yet.
 
 use super::owner_list::closed_ledgers;
 use super::owner_record::{self, Change, Published};
 use futures::{StreamExt as _, TryStreamExt as _};
-use geminga_bookie_client::record::{ClosedLedger, Fragment, LedgerKind, LedgerRecord, LedgerState, OpId};
+use geminga_bookie_client::record::{ClosedLedger, Fragment, LedgerRecord, OpId};
 use geminga_bookie_client::repair::former_holders::{holder_updates, members};
 use geminga_bookie_client::repair::locate::{Locator, Unanswered};
 use geminga_common::metadata::keys::Keys;
@@ -41,7 +41,8 @@ impl Relocation<'_> {
     /// # Errors
     /// See [`RelocateError`].
     pub async fn run(&self) -> Result<usize, RelocateError> {
-        let (ledgers, topics, mut count) = (self.keys.ledgers_prefix(), self.keys.all_topics_prefix(), 0);
+        let ledgers = self.keys.ledgers_prefix();
+        let mut count = 0;
         let mut pages = Pages::new(self.metadata, &ledgers);
         while let Some(page) = pages.next().await? {
             let mut results = futures::stream::iter(&page).map(|it| self.ledger(it)).buffered(CONCURRENCY);
@@ -49,12 +50,14 @@ impl Relocation<'_> {
                 count += usize::from(is_changed);
             }
         }
-        let mut pages = Pages::new(self.metadata, &topics);
-        while let Some(page) = pages.next().await? {
-            for stored in &page {
-                let ledgers = closed_ledgers(self.metadata, self.keys, stored).await?.unwrap_or_default();
-                for ledgers in ledgers.chunks(TXN_OPS_MAX) {
-                    count += self.listed(&stored.key, ledgers).await?;
+        for owners in [self.keys.all_topics_prefix(), self.keys.all_cursor_logs_prefix()] {
+            let mut pages = Pages::new(self.metadata, &owners);
+            while let Some(page) = pages.next().await? {
+                for stored in &page {
+                    let ledgers = closed_ledgers(self.metadata, self.keys, stored).await?.unwrap_or_default();
+                    for ledgers in ledgers.chunks(TXN_OPS_MAX) {
+                        count += self.listed(&stored.key, ledgers).await?;
+                    }
                 }
             }
         }
@@ -62,16 +65,11 @@ impl Relocation<'_> {
     }
 
     async fn ledger(&self, stored: &Record) -> Result<bool, RelocateError> {
-        let old = LedgerRecord::decode(&stored.value).ok();
-        let Some(old) = old.filter(|it| it.attributes.kind == LedgerKind::TopicData) else {
-            return Ok(false);
-        };
+        let Ok(old) = LedgerRecord::decode(&stored.value) else { return Ok(false) };
         let Some(new) = self.locator.record(&old).await? else { return Ok(false) };
         self.keep_copies(&old.fragments, &new).await?;
         let notes = holder_updates(self.keys, old.id, &old.fragments, &new.fragments);
-        let state = LedgerState::Closed { last: new.last, length: new.length };
-        let new =
-            LedgerRecord { state, fragments: new.fragments, repair: new.repair, op_id: self.op_id, ..old };
+        let new = LedgerRecord { op_id: self.op_id, ..old.closed_as(new) };
         let mut txn = new.replacing(stored.key.clone(), stored.mod_revision);
         txn.ops.extend(notes);
         Ok(self.metadata.txn(txn).await? != TxnOutcome::CompareFailed)

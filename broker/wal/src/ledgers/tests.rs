@@ -261,6 +261,7 @@ async fn restored_metadata_adopts_the_newest_manifest() {
     );
     let refused = cluster.broker("early").recover(writer.ledger()).await.unwrap_err();
     assert!(refused.to_string().contains("is missing"), "{refused}");
-    assert_eq!(crate::adopt_manifests(&deps).await, Ok(1));
+    let logs = crate::adopt_manifests(&deps).await.unwrap();
+    assert_eq!(logs.held(writer.ledger()).map(|held| (held.entries, held.has_gap)), Some((4, false)));
     assert_eq!(cluster.broker("later").recover(writer.ledger()).await.unwrap().closed.last, Some(EntryId(3)));
 }

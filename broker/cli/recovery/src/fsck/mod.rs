@@ -121,10 +121,10 @@ async fn identity(
     }
 }
 
-pub(super) type Bucket = (BTreeMap<String, u64>, Vec<(String, UploadId)>);
+pub(crate) type Bucket = (BTreeMap<String, u64>, Vec<(String, UploadId)>);
 
 /// Lists the objects, with their sizes, and the unfinished uploads under the cluster's prefix.
-pub(super) async fn bucket(blobs: &dyn BlobStore, cluster: &str) -> Result<Bucket, BlobError> {
+pub(crate) async fn bucket(blobs: &dyn BlobStore, cluster: &str) -> Result<Bucket, BlobError> {
     let below = key::cluster_prefix(cluster);
     let uploads = blobs.uploads(&format!("{below}/")).await?;
     let (mut objects, mut after) = (BTreeMap::new(), None::<String>);

@@ -3,17 +3,15 @@
 
 use super::error::RebuildError;
 use super::finding::Finding;
-use super::plan::{Adoption, Plan, Topic};
+use super::plan::{Plan, Topic};
 use super::planner::{Existing, existing};
+use crate::adoption::Adoption;
 use crate::lists::Lists;
 use crate::running_brokers::live_brokers;
-use crate::store::{Store, blobs_of};
-use bytes::Bytes;
+use crate::store::Store;
+use crate::uploader::Uploader;
 use geminga_bookie_client::ledgers::raise_ids;
 use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces, Retention, Tenant};
-use geminga_broker_storage::managed_ledger::history::{LayoutChange, encode_node};
-use geminga_broker_storage::managed_ledger::side::SideObject;
-use geminga_broker_storage::managed_ledger::state::State;
 use geminga_broker_storage::managed_ledger::{record, topic_ids};
 use geminga_common::clock::Clock;
 use geminga_common::ids::{LedgerId, TopicId};
@@ -25,16 +23,13 @@ use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::format::derived::StateObject;
-use geminga_offload::identity::{IdentityRecord, StoreId};
-use geminga_offload::key::{self, AttemptId};
+use geminga_offload::identity::StoreId;
 use geminga_offload::state::{ObjectRef, OffloadState};
-use geminga_offload::{StoreName, small};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The most attempts to write a topic's metadata record when other writers interfere.
 const ATTEMPTS: usize = 8;
-const UPLOAD_TIMEOUT_MS: u64 = 600_000;
 /// Infinite retention, so that rebuilt topics, which have no subscriptions, are not trimmed.
 const KEEP_FOREVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
 
@@ -100,7 +95,10 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
     plan.findings.extend(left);
     // The default store comes last, because it keeps brokers from starting.
     while let Some(adoption) = plan.adoptions.pop() {
-        adopt_bucket(&**meta, &keys, adoption).await?;
+        let key = adoption.name.identity_key(&keys);
+        if !adoption.apply(&**meta, &keys).await? {
+            return Err(RebuildError::Contended(key));
+        }
     }
     Ok(())
 }
@@ -146,42 +144,16 @@ async fn prepare_objects(target: &Target, keys: &Keys, topic: &mut Topic) -> Res
             .txn(Txn { compares: Vec::new(), ops: objects.iter().filter_map(schedule).collect() })
             .await?;
     }
+    let uploader = Uploader { cluster: &target.cluster, stores: &target.stores, clock: &*target.clock };
     if topic.state.list.plan_pages().is_some()
         && cluster_level::read(&*target.meta, keys).await? >= Level::EXTENDED_STATE
     {
-        archive(target, &mut topic.state).await?;
+        // No ledger is on bookies, so no page remains.
+        uploader.archive(&mut topic.state).await?;
     }
     let Some((store, state)) = topic.restored.clone() else { return Ok(()) };
-    let offload = OffloadState::Released(upload(target, store, (id, key::RESTORED), state.seal()).await?);
-    topic.state.side_objects.push(SideObject { ledger: key::RESTORED, version: 0, offload });
+    uploader.add_restored(&mut topic.state, store, &state).await?;
     Ok(())
-}
-
-/// Moves the older ledgers to a new archive. None is on bookies, so no page has to be stored.
-async fn archive(target: &Target, state: &mut State) -> Result<(), RebuildError> {
-    let store =
-        state.segments().last().and_then(|it| it.offload.object()).map(|it| it.store).unwrap_or_default();
-    while let Some(change) = state.list.plan_pages() {
-        state.list.change_layout(&change);
-    }
-    while let Some(node) = state.list.plan_node() {
-        let object = upload(target, store, (state.topic_id, key::ARCHIVE_NODE), encode_node(&node)).await?;
-        state.list.change_layout(&LayoutChange::Link(node.link(object)));
-    }
-    Ok(())
-}
-
-async fn upload(
-    target: &Target,
-    store: StoreName,
-    (topic, ledger): (TopicId, LedgerId),
-    content: Bytes,
-) -> Result<ObjectRef, RebuildError> {
-    let (attempt, begun_ms) = (AttemptId(Rng::from_system().next_u64()), target.clock.wall_ms());
-    let key = key::object(&target.cluster, begun_ms, topic, ledger, attempt);
-    let shape =
-        small::put(blobs_of(&target.stores, store)?, &key, content, begun_ms + UPLOAD_TIMEOUT_MS).await?;
-    Ok(ObjectRef { attempt, begun_ms, shape, part: None, store })
 }
 
 async fn require_no_brokers(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RebuildError> {
@@ -312,23 +284,4 @@ fn unless(
         Err(error) if !is_fine(&error) => Err(classify(what, error)),
         _ => Ok(()),
     }
-}
-
-/// Stores the bucket's identity in the metadata.
-async fn adopt_bucket(meta: &dyn MetadataStore, keys: &Keys, adoption: Adoption) -> Result<(), RebuildError> {
-    let Adoption { name, place, stored, identity: tag } = adoption;
-    let key = name.identity_key(keys);
-    let named = IdentityRecord { id: tag.id, confirmed: true, place, made_ms: tag.made_ms };
-    let unchanged = match stored {
-        None => Compare::Absent(key.clone()),
-        Some(stored) => Compare::ValueIs(key.clone(), stored.value),
-    };
-    let txn = Txn { compares: vec![unchanged], ops: vec![Op::put(key.clone(), named.encode())] };
-    if let (TxnOutcome::CompareFailed, id) = (meta.txn(txn).await?, tag.id) {
-        let now = meta.get(&key).await?.and_then(|record| IdentityRecord::decode(&record.value).ok());
-        if !now.is_some_and(|now| now.confirmed && now.id == id) {
-            return Err(RebuildError::Contended(key));
-        }
-    }
-    Ok(())
 }

@@ -32,7 +32,7 @@ mod apply;
 mod derived;
 mod error;
 mod finding;
-mod objects;
+pub(crate) mod objects;
 mod plan;
 mod planner;
 

@@ -25,36 +25,36 @@ use geminga_offload::writer::ObjectLayout;
 
 /// An offloaded ledger that was found in an object of the bucket.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
-    pub(super) key: String,
+pub(crate) struct Found {
+    pub(crate) key: String,
     /// The topic's name, if the object contains it.
-    pub(super) name: Option<String>,
-    pub(super) topic: TopicId,
+    pub(crate) name: Option<String>,
+    pub(crate) topic: TopicId,
     /// The epoch of the topic owner that uploaded the object.
-    pub(super) epoch: OwnerEpoch,
+    pub(crate) epoch: OwnerEpoch,
     /// The ledger as it will appear in the topic record.
-    pub(super) segment: Segment,
-    pub(super) object: ObjectRef,
+    pub(crate) segment: Segment,
+    pub(crate) object: ObjectRef,
     /// The topic-wide message index that follows the ledger's last message.
-    pub(super) end: MessageIndex,
+    pub(crate) end: MessageIndex,
     /// The timestamp of the ledger's last entry, in milliseconds since 1970.
-    pub(super) last_stamp_ms: u64,
-    pub(super) derived: Derived,
+    pub(crate) last_stamp_ms: u64,
+    pub(crate) derived: Derived,
     /// Set if the ledger is a compacted view.
-    pub(super) view: Option<Box<Summary>>,
+    pub(crate) view: Option<Box<Summary>>,
 }
 
 /// An object that holds no ledger.
-pub(super) struct Small {
-    pub(super) key: String,
-    pub(super) named: ParsedKey,
-    pub(super) object: ObjectRef,
+pub(crate) struct Small {
+    pub(crate) key: String,
+    pub(crate) named: ParsedKey,
+    pub(crate) object: ObjectRef,
     /// `None` for the kinds that a rebuild replaces.
-    pub(super) state: Option<StateObject>,
+    pub(crate) state: Option<StateObject>,
 }
 
 impl Found {
-    pub(super) fn ledger(&self) -> LedgerId {
+    pub(crate) fn ledger(&self) -> LedgerId {
         self.segment.id()
     }
 
@@ -63,7 +63,7 @@ impl Found {
     }
 
     /// Reads the ledger's data and verifies its checksums.
-    pub(super) async fn is_intact(&self, blobs: &dyn BlobStore) -> Result<bool, BlobError> {
+    pub(crate) async fn is_intact(&self, blobs: &dyn BlobStore) -> Result<bool, BlobError> {
         match verify::whole(blobs, &self.key, self.ledger(), self.closed(), &self.object).await {
             Ok(()) => Ok(true),
             Err(ObjectError::Blob(error)) if !matches!(error, BlobError::NotFound(_)) => Err(error),
@@ -73,7 +73,7 @@ impl Found {
 }
 
 /// The result of reading one ledger of a listed object.
-pub(super) enum Read {
+pub(crate) enum Read {
     /// A usable ledger.
     Found(Box<Found>),
     Small(Box<Small>),
@@ -88,7 +88,7 @@ pub(super) enum Read {
 }
 
 /// Reads one listed object, and returns a result for each of its ledgers.
-pub(super) async fn read(
+pub(crate) async fn read(
     store: &Store,
     cluster: &str,
     key: String,

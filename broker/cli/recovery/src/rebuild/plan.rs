@@ -1,13 +1,13 @@
 //! The options and the plan of a rebuild.
 
 use super::finding::Finding;
+use crate::adoption::Adoption;
 use geminga_broker_storage::managed_ledger::state::State;
 use geminga_common::error::Coded as _;
 use geminga_common::ids::{LedgerId, TopicId};
-use geminga_common::metadata::Record;
 use geminga_common::names::TopicName;
 use geminga_offload::format::derived::StateObject;
-use geminga_offload::identity::{IdentityObject, StoreId};
+use geminga_offload::identity::StoreId;
 use geminga_offload::state::ObjectRef;
 use geminga_offload::{StoreName, key};
 use std::collections::BTreeMap;
@@ -35,16 +35,6 @@ pub struct Topic {
     pub(super) restored: Option<(StoreName, StateObject)>,
     /// Archive nodes and superseded side objects, with the ledger ids in their keys.
     pub(super) obsolete: Vec<(LedgerId, ObjectRef)>,
-}
-
-/// A store that the metadata has no record of yet.
-#[derive(Debug)]
-pub(super) struct Adoption {
-    pub(super) name: StoreName,
-    pub(super) place: String,
-    /// The metadata's unconfirmed record under this name.
-    pub(super) stored: Option<Record>,
-    pub(super) identity: IdentityObject,
 }
 
 impl fmt::Display for Topic {

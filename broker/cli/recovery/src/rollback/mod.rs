@@ -1,8 +1,28 @@
 //! `geminga admin accept-metadata`: resumes a cluster whose metadata was rolled back, for example by
 //! restoring a backup. Bookies detect the rollback themselves and wait until an operator accepts it.
+//!
+//! The cluster has run on since the backup, so the metadata must then be corrected, in this order:
+//!
+//! | Step | Corrects |
+//! |---|---|
+//! | [`adopt_manifests`] | Write-ahead logs that have been flushed or collected |
+//! | [`Relocation`] | Ledgers that have moved to other bookies, or have been closed |
+//! | [`Reconciliation`] | Ledgers that have been offloaded, replaced or deleted |
+//!
+//! No broker may run. Each step can be repeated, and none deletes data that can still be read.
 
+mod cursor_log;
+mod error;
+mod inventory;
+mod reconciliation;
+mod successors;
+mod topic;
+
+pub use error::ReconcileError;
 pub use geminga_broker_storage::repair::{RelocateError, Relocation};
-pub use geminga_broker_wal::{Config as WalConfig, Deps as WalDeps, adopt_manifests};
+pub use geminga_broker_wal::{Config as WalConfig, Deps as WalDeps, Logs, adopt_manifests};
+pub use reconciliation::{Reconciliation, Report};
+pub use topic::{TopicChanges, View};
 
 use crate::running_brokers::live_brokers;
 use geminga_bookie_client::registry::rollback_detection::{self, Waiting};
