@@ -1,0 +1,205 @@
+"""Random actions of an operator. After each, a model says which messages must be readable, and which may be."""
+
+import copy
+import itertools
+import random
+import subprocess
+from contextlib import suppress
+from dataclasses import dataclass, field
+from urllib.error import HTTPError
+
+import pytest
+
+from harness.waiting import wait_until
+
+from .case import FOREVER, Case
+from .deployments import ClusterDeployment, deployment
+
+# The first has infinite retention. The second keeps only the backlog of its subscription.
+TOPICS = ["kept", "consumed"]
+WEIGHTS = {
+    "publish": 8,
+    "acknowledge": 4,
+    "offload": 3,
+    "restart": 2,
+    "back_up": 3,
+    "snapshot": 2,
+    "roll_back": 2,
+    "restore": 2,
+    "truncate": 1,
+    "recreate": 1,
+    "prune": 1,
+    "damage": 1,
+    "restart_bookie": 1,
+}
+# Release 0.3 gets a wrong result in each of these.
+KNOWN = {
+    "mixed_histories": "publish snapshot publish back_up roll_back publish publish back_up restore",
+    "offloaded_since": "publish offload publish snapshot publish offload roll_back",
+    "deleted_cursor_log": "publish acknowledge restart_bookie restart acknowledge roll_back",
+}
+
+
+@dataclass
+class Topic:
+    """The log may have only `messages`, in this order. It must have `required`, and the subscription must get `unread`."""
+
+    messages: list[int] = field(default_factory=list)
+    required: set[int] = field(default_factory=set)
+    unread: set[int] = field(default_factory=set)
+
+    def check(self, found, what):
+        assert found == [number for number in self.messages if number in set(found)], f"{what} has {found}: {self}"
+        assert self.required <= set(found), f"{what} lacks {sorted(self.required - set(found))}"
+
+
+class Operator:
+    """Each method without an underscore is an action. It returns False if it is not possible now."""
+
+    def __init__(self, case, rng):
+        self.case, self.server, self.rng = case, case.server, rng
+        self.numbers = itertools.count()
+        self.topics = {}
+        self.backups = {}  # The topics in each backup that is known to be whole.
+        self.saved = None  # The latest snapshot, and the topics then. Later messages are added as optional.
+        for name in TOPICS:
+            self._create(name)
+
+    def _create(self, name):
+        self.case.client.subscribe(f"{self.case.name}/{name}", "s").close()
+        if name == "kept":
+            self.case.rest("POST", f"persistent/{self.case.name}/{name}/retention", FOREVER)
+        self.topics[name] = Topic()
+
+    def _release(self, name, numbers, may_be_deleted):
+        """A rollback undoes no deletion, and may keep an acknowledgement."""
+        for topics in (self.topics, *(self.saved or ())[1:]):
+            topics[name].unread -= set(numbers)
+            if may_be_deleted:
+                topics[name].required -= set(numbers)
+
+    def _remove_all(self, name):
+        self._release(name, [*self.topics[name].messages, *(self.saved[1][name].messages if self.saved else ())], True)
+        self.topics[name] = Topic()
+
+    def publish(self):
+        for name in TOPICS:
+            numbers = list(itertools.islice(self.numbers, self.rng.randint(11, 24)))
+            self.case.publish(numbers, topic=name)
+            topic = self.topics[name]
+            topic.messages += numbers
+            topic.required |= set(numbers)
+            topic.unread |= set(numbers)
+            if self.saved:
+                self.saved[1][name].messages += numbers
+
+    def acknowledge(self):
+        for name in TOPICS:
+            self._release(name, self.case.acknowledge(self.rng.randint(1, 30), name), name != "kept")
+
+    def offload(self):
+        for name in TOPICS:
+            self.case.offload(name)
+
+    def restart(self):
+        self.server.restart()
+
+    def truncate(self):
+        name = self.rng.choice(TOPICS)
+        self.case.rest("DELETE", f"persistent/{self.case.name}/{name}/truncate")
+        self._remove_all(name)
+
+    def recreate(self):
+        name = self.rng.choice(TOPICS)
+        self.case.rest("DELETE", f"persistent/{self.case.name}/{name}?force=true")
+        self._remove_all(name)
+        self._create(name)
+
+    def back_up(self):
+        self.backups[self.case.back_up()["id"]] = copy.deepcopy(self.topics)
+
+    def prune(self):
+        self.backups = {self.case.back_up("--keep=1")["id"]: copy.deepcopy(self.topics)}
+
+    def damage(self):
+        if not (chunks := self.case.backups.chunks()):
+            return False
+        chunk = self.rng.choice(chunks)
+        content = bytearray(chunk.read_bytes())
+        content[self.rng.randrange(len(content))] ^= 1
+        chunk.write_bytes(content)
+        for backup in (listed["id"] for listed in self.case.backups.run("list")):
+            if subprocess.run(self.case.backups.command("verify", f"--backup={backup}"), capture_output=True).returncode:
+                self.backups.pop(backup, None)
+
+    def restore(self):
+        if not self.backups:
+            return False
+        backup = self.rng.choice([max(self.backups)] * 2 + list(self.backups))
+        self.case.restore_copy("--overwrite", f"--backup={backup}")
+        for name, topic in self.backups[backup].items():
+            topic.check(self.case.numbers(self.case.copy, topic=name), f"the restored topic {name}")
+
+    def snapshot(self):
+        self.saved = (self.server.snapshot(), copy.deepcopy(self.topics))
+
+    def restart_bookie(self):
+        """Takes a snapshot while the open ledgers have a second fragment."""
+        if not isinstance(self.server, ClusterDeployment) or not self.server.bookies:
+            return self.snapshot()
+        self.server.kill("bookie-2")
+        wait_until(lambda: not self.server.rest("GET", "bookies/status")[2]["running"], "the bookie is down")
+        self.publish()
+        self.acknowledge()
+        self.snapshot()
+        self.server.start_bookie("bookie-2")
+
+    def roll_back(self):
+        if not self.saved:
+            return False
+        if self.rng.random() < 0.7:
+            self.server.settle()
+        snapshot, self.topics = self.saved
+        self.saved = None
+        self.server.roll_back(snapshot)
+        for name, topic in self.topics.items():
+            topic.check(found := self.case.numbers(self.case.name, topic=name), name)
+            topic.messages = found
+            self.case.client.subscribe(f"{self.case.name}/{name}", "s").close()
+            with suppress(HTTPError):
+                self.case.rest("DELETE", f"persistent/{self.case.name}/{name}/subscription/lost-cursors")
+            backlog = self.case.backlog(name)
+            assert topic.unread <= set(backlog), f"the subscription of {name} skips {sorted(topic.unread - set(backlog))}"
+
+    def check(self):
+        for name, topic in self.topics.items():
+            topic.check(self.case.numbers(self.case.name, topic=name), name)
+
+
+def operate(server, place, rng, actions):
+    with Case(server, place) as case:
+        operator = Operator(case, rng)
+        for action in actions:
+            if getattr(operator, action)() is not False:
+                print(action, flush=True)
+                operator.check()
+
+
+@pytest.fixture(scope="module", params=["standalone", "bookkeeper", "object"])
+def server(request, binary, etcd, tmp_path_factory):
+    with deployment(request.param, binary, tmp_path_factory.mktemp(request.param)) as started:
+        yield started
+
+
+@pytest.mark.parametrize("server", ["bookkeeper"], indirect=True)
+@pytest.mark.parametrize("name", KNOWN)
+def test_known_sequences(server, tmp_path, name):
+    operate(server, tmp_path / "backups", random.Random(1), KNOWN[name].split())
+
+
+@pytest.mark.slow(1)
+def test_random_sequences(server, tmp_path, seed, long):
+    for run in range(4 if long else 1):
+        rng = random.Random(seed + run)
+        actions = rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=40 if long else 10)
+        operate(server, tmp_path / f"backups-{run}", rng, ["publish", "snapshot", *actions, "roll_back", "back_up", "restore"])
