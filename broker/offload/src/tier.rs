@@ -1,7 +1,9 @@
 //! [`Tier`], the broker's entry point to tiered storage.
 
 use crate::blob::store::{self, SetUpError};
-use crate::blob::{BlobError, BlobStore, MeasuredStore, StoreCalls, Stores, ThrottleStats};
+use crate::blob::{
+    BlobError, BlobStore, Controller, MeasuredStore, Priority, StoreCalls, Stores, ThrottleStats,
+};
 use crate::config::Config;
 use crate::disk_cache::{DiskCache, Settings};
 use crate::identity::StoreMismatch;
@@ -35,9 +37,6 @@ use tokio::sync::Semaphore;
 
 /// How long startup waits for the check that the object store belongs to this cluster.
 pub const CHECK_MAX: Duration = Duration::from_secs(3);
-/// The requests per second that throttling leaves to a write-ahead log. It has its own backoff, and after an outage its
-/// producers wait for a recovery of up to 1200 requests.
-const LOG_RATE_FLOOR: f64 = 300.0;
 
 /// The configured object store cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -66,8 +65,7 @@ impl Coded for OpenError {
 /// Maximum concurrent object checks per store. They precede deleting bookie copies or resolving an unfinished upload.
 const CONCURRENT_CHECKS_MAX: usize = 8;
 
-/// After this long without any response, topic stats report the store as unavailable. Sending one part can
-/// legitimately take several seconds.
+/// After this long without any response, topic stats report the store as unavailable.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(10);
 
 /// One object store. It has its own limits, so that its outage delays no upload to another.
@@ -96,9 +94,11 @@ pub struct Tier {
     clock: Arc<dyn Clock>,
     /// The same stores as in `stores`; none in simulations.
     guarded: Vec<(StoreName, Arc<GuardedStore>)>,
+    /// The congestion controller of the default store, which the write-ahead log shares.
+    controller: Arc<Controller>,
 }
 
-/// A second client of the default store, for the write-ahead log. Offloading and its reads do not delay it.
+/// A second client of the default store, for the write-ahead log. It never waits in a queue behind offloading.
 pub struct LogStore {
     /// The store.
     pub blobs: Arc<dyn BlobStore>,
@@ -114,19 +114,20 @@ fn open_guarded(
     cluster: &str,
     (clock, meta): (&Arc<dyn Clock>, &Arc<dyn MetadataStore>),
     (meters, calls): (&Meters, &Arc<StoreCalls>),
-    (pool, rate_floor): (&LowPriorityPool, f64),
+    (pool, controller, priority): (&LowPriorityPool, Arc<Controller>, Priority),
 ) -> Result<Arc<GuardedStore>, OpenError> {
-    let inner = store::open_with_rate_floor(config, clock.clone(), meters, pool.clone(), rate_floor)
+    let inner = store::open_shared(config, clock.clone(), meters, pool.clone(), controller, priority)
         .map_err(|error| OpenError::SetUp(name, Box::new(error)))?;
     let store = Arc::new(MeasuredStore { inner, calls: calls.clone(), clock: clock.clone() });
     let place = StoreLocation { cluster: cluster.to_owned(), here: config.location(), store: name };
     Ok(Arc::new(GuardedStore::new(store, meta.clone(), clock.clone(), Rng::from_system(), place)))
 }
 
-/// Checks a store's identity for at most [`CHECK_MAX`], without claiming an unused store.
+/// Checks a store's identity for at most [`CHECK_MAX`] beyond its known latency, without claiming an unused store.
 async fn check(guarded: &GuardedStore, config: &Config) -> Result<(), BlobError> {
     let late = BlobError::Failed { key: config.location(), reason: "timed out".to_owned() };
-    tokio::time::timeout(CHECK_MAX, guarded.check()).await.unwrap_or(Err(late)).map(drop)
+    let limit = CHECK_MAX + 2 * guarded.throttled().congestion.latency;
+    tokio::time::timeout(limit, guarded.check()).await.unwrap_or(Err(late)).map(drop)
 }
 
 /// Opens the disk cache, if one is configured. On failure, logs a warning and continues without it.
@@ -178,21 +179,26 @@ impl Tier {
         let pool =
             LowPriorityPool::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
         let (mut stores, mut guarded) = (Stores::default(), Vec::new());
+        let controller = Arc::<Controller>::default();
         for (name, config) in config.each_store() {
+            let controller = if name == StoreName::DEFAULT { controller.clone() } else { Arc::default() };
             let store = open_guarded(
                 (name, &config),
                 cluster,
                 (&clock, &meta),
                 (&meters, meters.calls()),
-                (&pool, 0.0),
+                (&pool, controller, Priority::Bulk),
             )?;
             stores.0.insert(name, store.clone());
             guarded.push((name, store));
         }
         let disk = disk_cache(config, &clock, tasks, &pool).await;
         let (rng, running) = (Rng::from_system(), (tasks.clone(), pool, disk));
-        let tier =
-            Self { guarded, ..Self::assemble(stores, config.clone(), cluster, clock, rng, running, meters) };
+        let tier = Self {
+            guarded,
+            controller,
+            ..Self::assemble(stores, config.clone(), cluster, clock, rng, running, meters)
+        };
         for (name, error) in tier.failing_stores().await {
             let config = &tier.stores[&name].config;
             match error {
@@ -270,6 +276,7 @@ impl Tier {
             cluster: cluster.to_owned(),
             clock,
             guarded: Vec::new(),
+            controller: Arc::default(),
         }
     }
 
@@ -294,7 +301,7 @@ impl Tier {
             &self.cluster,
             (&self.clock, meta),
             counters,
-            (&pool, LOG_RATE_FLOOR),
+            (&pool, self.controller.clone(), Priority::Log),
         )?;
         Ok(LogStore { blobs, pool, meters })
     }
@@ -365,6 +372,7 @@ impl Tier {
             retry_afters: sum.retry_afters + one.retry_afters,
             rate: sum.rate.into_iter().chain(one.rate).reduce(f64::min),
             silent: sum.silent.max(one.silent),
+            ..sum
         })
     }
 

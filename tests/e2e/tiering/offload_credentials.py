@@ -16,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import urllib.parse
 
 import pulsar
@@ -122,6 +123,7 @@ class Issuer:
 
     def __init__(self, tls=None):
         self.given, issuer = [], self
+        self.is_down, self.refusals = False, 0
 
         class Handler(http.server.BaseHTTPRequestHandler):
             def log_message(self, *_):
@@ -143,6 +145,9 @@ class Issuer:
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
 
     def answer(self, method, url, headers):
+        if self.is_down:
+            self.refusals += 1
+            return None
         query = dict(urllib.parse.parse_qsl(url.query))
         role = "/latest/meta-data/iam/security-credentials/"
         if (method, url.path) == ("PUT", "/latest/api/token"):
@@ -219,8 +224,11 @@ class Drill:
             topic = self.publish(context, client)
             self.offloaded(context, topic)
             self.front.set()
+            issuer.is_down, issuer.refusals = True, 0
+            time.sleep(1)  # Until the keys are due for renewal.
             read_all(client, topic, COUNT)
-            check("range" in self.front.seen, "the bucket was read")
+            issuer.is_down = False
+            check("range" in self.front.seen and issuer.refusals, "the bucket was read although the renewal failed")
         check(self.front.tokens == {token}, f"{what}: every request has its token: {self.front.tokens}")
         check(issuer.given.count(token) > 1, f"{what}: renewed before they end, {issuer.given.count(token)} times given")
 

@@ -13,6 +13,7 @@
 //!
 //! A second `begin` finds the marker and resumes that upload, so a key has at most one.
 
+use super::credentials::CachedCredentials;
 use super::presigned::{Call, Query, RequestError, Sender, client_options, retry_config};
 use super::requests::{self, blob_error, failed, ignore_not_found, payload};
 use super::setup::{SetUpError, below, client_settings, variables};
@@ -22,6 +23,7 @@ use crate::config::Config;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use geminga_common::clock::Clock;
+use geminga_common::low_priority::LowPriorityPool;
 use object_store::azure::{AzureConfigKey, MicrosoftAzure, MicrosoftAzureBuilder};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
@@ -105,6 +107,7 @@ impl Azure {
         (container, prefix): (&str, &str),
         clock: Arc<dyn Clock>,
         connector: ThrottledConnector,
+        pool: LowPriorityPool,
     ) -> Result<Self, SetUpError> {
         let options = client_options(&config.endpoint);
         let mut builder = from_environment(config);
@@ -122,7 +125,9 @@ impl Azure {
             builder = builder.with_endpoint(config.endpoint.trim_end_matches('/').to_owned());
         }
         let refused = |error| SetUpError::Client(config.location(), error);
-        let store = builder.build().map_err(refused)?;
+        let source = builder.clone().build().map_err(refused)?;
+        let credentials = CachedCredentials::wrap(source.credentials(), pool);
+        let store = builder.with_credentials(credentials).build().map_err(refused)?;
         let signer = Arc::new(store.clone());
         let sender = Sender::new(signer, (&connector, &options), clock, Query::Added).map_err(refused)?;
         Ok(Self { store, sender, connector, prefix: below(prefix) })

@@ -104,6 +104,7 @@ pub(super) async fn part(
 mod tests {
     use super::super::BlobStore as _;
     use super::super::bucket::Bucket;
+    use super::super::congestion::ControlledConnector;
     use super::super::presigned::Query;
     use super::super::throttle::ThrottledConnector;
     use super::*;
@@ -160,7 +161,7 @@ mod tests {
 
     fn bucket(locked: &Locked) -> Bucket<AmazonS3> {
         let clock = SystemClock::shared();
-        let connector = ThrottledConnector::new(clock.clone(), Arc::new(locked.clone()));
+        let connector = ThrottledConnector::new(clock.clone(), ControlledConnector::alone(locked.clone()));
         let builder = AmazonS3Builder::new().with_access_key_id("a").with_secret_access_key("s");
         let store = builder.with_bucket_name("b").with_http_connector(connector.clone()).build().unwrap();
         let connect = (&connector, &ClientOptions::new());

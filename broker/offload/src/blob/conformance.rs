@@ -2,6 +2,7 @@
 //! under `tests/s3 with`, and the Azure and Google emulators under `tests/clouds with`.
 
 use super::azure::Azure;
+use super::congestion::ControlledConnector;
 use super::metered::Metered;
 use super::presigned::{Call, Sender};
 use super::sim::{Faults, SimBlobs};
@@ -253,7 +254,7 @@ fn connector(config: &Config) -> ThrottledConnector {
     let clock = SystemClock::shared();
     let counted =
         Metered::new(Meters::new(clock.clone()), "conformance", &config.endpoint, LowPriorityPool::inline());
-    ThrottledConnector::new(clock, Arc::new(counted))
+    ThrottledConnector::new(clock, ControlledConnector::alone(counted))
 }
 
 /// A put and a multipart start request, as S3 and Google expect them.
@@ -290,7 +291,14 @@ async fn real_google_conforms() {
 #[tokio::test]
 async fn real_google_rejects_late_presigned_requests() {
     let Some(config) = real("gs", "GEMINGA_TEST_GOOGLE", "late") else { return };
-    let gcs = gcs::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config)).unwrap();
+    let gcs = gcs::open(
+        &config,
+        ("conformance", "late"),
+        SystemClock::shared(),
+        connector(&config),
+        LowPriorityPool::inline(),
+    )
+    .unwrap();
     late_presigned_requests_are_rejected(&gcs, &gcs.sender, of_buckets(&gcs.path("k"))).await;
 }
 
@@ -302,8 +310,14 @@ async fn real_azure_conforms() {
 #[tokio::test]
 async fn real_azure_rejects_late_presigned_requests() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "late") else { return };
-    let azure =
-        Azure::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config)).unwrap();
+    let azure = Azure::open(
+        &config,
+        ("conformance", "late"),
+        SystemClock::shared(),
+        connector(&config),
+        LowPriorityPool::inline(),
+    )
+    .unwrap();
     let call = |query, headers| Call { query, headers, ..Call::new(Method::PUT, "k", azure.path("k"), 0) };
     let whole = call(vec![], vec![("x-ms-blob-type", "BlockBlob".to_owned())]);
     let block = call(vec![("comp", "block".to_owned()), ("blockid", "00000000".to_owned())], vec![]);
@@ -315,8 +329,14 @@ async fn real_azure_rejects_late_presigned_requests() {
 #[tokio::test]
 async fn real_azure_completes_an_upload_only_over_its_own_marker() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "mark") else { return };
-    let azure =
-        Azure::open(&config, ("conformance", "mark"), SystemClock::shared(), connector(&config)).unwrap();
+    let azure = Azure::open(
+        &config,
+        ("conformance", "mark"),
+        SystemClock::shared(),
+        connector(&config),
+        LowPriorityPool::inline(),
+    )
+    .unwrap();
     let part = || vec![Bytes::from_static(b"x")];
     let ended = azure.begin("k", later()).await.unwrap();
     let parts = vec![azure.part("k", &ended, 0, part()).await.unwrap()];

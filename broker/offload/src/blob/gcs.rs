@@ -6,11 +6,13 @@
 //! user credentials are refused.
 
 use super::bucket::Bucket;
+use super::credentials::CachedCredentials;
 use super::presigned::{Query, Sender, client_options, retry_config};
 use super::setup::{SetUpError, below, client_settings};
 use super::throttle::ThrottledConnector;
 use crate::config::Config;
 use geminga_common::clock::Clock;
+use geminga_common::low_priority::LowPriorityPool;
 use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -87,6 +89,7 @@ pub(super) fn open(
     (bucket, prefix): (&str, &str),
     clock: Arc<dyn Clock>,
     connector: ThrottledConnector,
+    pool: LowPriorityPool,
 ) -> Result<Bucket<GoogleCloudStorage>, SetUpError> {
     let options = client_options(&config.endpoint);
     let mut builder = from_environment(config)
@@ -99,7 +102,9 @@ pub(super) fn open(
         builder = builder.with_base_url(config.endpoint.trim_end_matches('/'));
     }
     let refused = |error| SetUpError::Client(config.location(), error);
-    let store = builder.build().map_err(refused)?;
+    let source = builder.clone().build().map_err(refused)?;
+    let credentials = CachedCredentials::wrap(source.credentials(), pool);
+    let store = builder.with_credentials(credentials).build().map_err(refused)?;
     let signer = Arc::new(store.clone());
     let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;
     let sender = sender.with_header("host", SIGNED_HOST);

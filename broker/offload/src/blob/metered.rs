@@ -46,17 +46,23 @@ impl Metered {
         Self { meters, bucket: bucket.to_owned(), below, pool }
     }
 
-    /// Returns a request's kind and its tenant's usage counters, or `None` if it does not go to the bucket.
-    fn account(&self, request: &HttpRequest) -> Option<(Kind, Arc<Account>)> {
+    pub(super) fn is_for_bucket(&self, request: &HttpRequest) -> bool {
         let uri = request.uri();
-        let (path, query) = (plain(uri.path()), uri.query().unwrap_or_default());
+        let path = plain(uri.path());
         let own_host = uri.host().and_then(|host| host.strip_prefix(&self.bucket));
         let in_path = path.strip_prefix(&self.below).and_then(|path| path.strip_prefix('/'));
         let in_path = in_path.and_then(|path| path.strip_prefix(&self.bucket));
         let begins = |rest: Option<&str>, with: char| rest.is_some_and(|rest| rest.starts_with(with));
-        if !begins(own_host, '.') && !begins(in_path, '/') && in_path != Some("") {
+        begins(own_host, '.') || begins(in_path, '/') || in_path == Some("")
+    }
+
+    /// Returns a request's kind and its tenant's usage counters, or `None` if it does not go to the bucket.
+    fn account(&self, request: &HttpRequest) -> Option<(Kind, Arc<Account>)> {
+        if !self.is_for_bucket(request) {
             return None;
         }
+        let path = plain(request.uri().path());
+        let query = request.uri().query().unwrap_or_default();
         let kind = kind(request.method().as_str(), query)?;
         let topic = topic_of(&path, query, request.body().as_bytes().map(AsRef::as_ref));
         Some((kind, self.meters.account(topic)))

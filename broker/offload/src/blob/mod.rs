@@ -19,9 +19,11 @@
 //! | `directory`, `staged_file` | the backend for a local directory |
 //! | `environment` | validation of `AWS_*` variables |
 //! | `aws_profile`, `profile_refresh` | credentials from the shared AWS files, and reloading them |
+//! | `credentials` | keeps a token in use while its refresh fails |
 //! | `measured` | latency and error metrics, and spans |
 //! | `metered` | request and byte counting |
 //! | `throttle` | rate limiting after 429 and 503 responses |
+//! | `congestion` | timeouts, and the limit on uploads in flight |
 //! | `sim` | an in-memory store with fault injection, for tests |
 //! | `conformance` | tests that every backend must pass |
 
@@ -31,6 +33,8 @@ mod bucket;
 mod checksummed;
 #[cfg(test)]
 mod conformance;
+mod congestion;
+mod credentials;
 mod directory;
 mod environment;
 mod gcs;
@@ -52,6 +56,8 @@ use crate::injected_bugs::{InjectedBug, active};
 pub use crate::store_calls::StoreCalls;
 use crate::store_name::StoreName;
 use bytes::Bytes;
+pub use congestion::{AttemptError, Congestion};
+pub(crate) use congestion::{Controller, Priority};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
@@ -141,7 +147,7 @@ pub trait BlobStore: Send + Sync + 'static {
     fn check_identity(&self) -> StoreFuture<'_, ()> {
         std::future::ready(Ok(())).boxed()
     }
-    /// Returns statistics on requests that the object store rate-limited (429, 503) and the resulting delays.
+    /// Returns statistics on rate limiting (429, 503) and congestion.
     fn throttled(&self) -> ThrottleStats {
         ThrottleStats::default()
     }

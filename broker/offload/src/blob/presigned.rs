@@ -8,6 +8,7 @@
 //! URLs that carry a signature are not logged.
 
 use super::BlobError;
+use super::congestion::SMALL_BYTES;
 use super::requests::{blob_error, expired, failed, remedy};
 use super::throttle::ThrottledConnector;
 use bytes::Bytes;
@@ -20,12 +21,10 @@ use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Timeout of one request. A request that times out is retried.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum retries of one call, and their total time. 429, 5xx and broken connections are retried with
-/// backoff.
+/// backoff. The time does not limit uploads, of which one attempt can take longer.
 pub(super) const RETRIES: (usize, Duration) = (6, Duration::from_secs(60));
 /// Delay before the first retry. Doubles with each retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -35,10 +34,11 @@ const SIGNING_MS: u64 = 1_000;
 /// Maximum validity of a signature on all three providers.
 const SIGNED_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Returns the connection options. Plain HTTP is allowed only if the endpoint starts with `http://`.
+/// Returns the connection options. Plain HTTP is allowed only if the endpoint starts with `http://`. The
+/// congestion controller sets the timeouts of requests.
 pub(super) fn client_options(endpoint: &str) -> ClientOptions {
     ClientOptions::new()
-        .with_timeout(REQUEST_TIMEOUT)
+        .with_timeout_disabled()
         .with_connect_timeout(CONNECT_TIMEOUT)
         .with_allow_http(endpoint.starts_with("http://"))
 }
@@ -250,11 +250,13 @@ impl Sender {
     /// Signs and sends a request, retrying transient failures with backoff.
     pub(super) async fn call(&self, call: Call<'_>) -> Result<Response, RequestError> {
         let end = self.clock.mono() + RETRIES.1;
-        let (mut again, mut pause) = (RETRIES.0, FIRST_PAUSE);
+        let has_time = || call.body.content_length() as u64 > SMALL_BYTES || self.clock.mono() < end;
+        let mut again = RETRIES.0;
+        let mut pause = FIRST_PAUSE;
         loop {
             let signed = self.signed(&call).await.map_err(RequestError::unanswered)?;
             match self.send_in_time(&call, &signed, end).await {
-                Err(failure) if again > 0 && failure.is_transient() && self.clock.mono() < end => {
+                Err(failure) if again > 0 && failure.is_transient() && has_time() => {
                     tracing::debug!(error = %failure.error, "retrying an object store request");
                 }
                 answer => return answer,

@@ -35,7 +35,7 @@ pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
 
 /// Reduces an error to one line. Only the error code of a response body is kept, because the rest may contain
 /// key ids, signatures or line breaks.
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     let head = text.split(['<', '\n']).next().unwrap_or_default().trim();
     let head: String = head.chars().filter(|c| !c.is_control()).take(240).collect();
     match code(text) {

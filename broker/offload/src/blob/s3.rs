@@ -6,6 +6,7 @@
 use super::aws_profile::{self, Profile};
 use super::bucket::Bucket;
 use super::checksummed::Checksums;
+use super::credentials::CachedCredentials;
 use super::environment::{self, encryption};
 use super::presigned::{Query, Sender, client_options, retry_config};
 use super::profile_refresh::RefreshingCredentials;
@@ -137,6 +138,7 @@ pub(super) fn open(
     if !config.region.is_empty() {
         builder = builder.with_region(&config.region);
     }
+    let refused = |error| SetUpError::Client(config.location(), error);
     if let Some(profile) = profile {
         let variables = variables(config);
         let reload = Arc::new(move || aws_profile::read(&|name| variables.get(name).cloned()));
@@ -146,8 +148,10 @@ pub(super) fn open(
             clock.clone(),
             pool,
         )));
+    } else if builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_none() {
+        let source = builder.clone().build().map_err(refused)?;
+        builder = builder.with_credentials(CachedCredentials::wrap(source.credentials(), pool));
     }
-    let refused = |error| SetUpError::Client(config.location(), error);
     let store = builder.build().map_err(refused)?;
     let signer = Arc::new(store.clone());
     let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;

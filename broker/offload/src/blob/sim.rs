@@ -95,6 +95,7 @@ type Operation = Box<dyn FnOnce(&mut Inner) + Send>;
 /// An in-memory object store with fault injection, for tests. Clones share the same objects.
 #[derive(Clone, Default)]
 pub struct SimBlobs {
+    latency: Arc<Mutex<Duration>>,
     inner: Arc<Mutex<Inner>>,
     faults: Faults,
     late: Arc<Mutex<Vec<Operation>>>,
@@ -102,6 +103,11 @@ pub struct SimBlobs {
 }
 
 impl SimBlobs {
+    /// Delays each later request.
+    pub fn set_latency(&self, latency: Duration) {
+        *self.latency.lock() = latency;
+    }
+
     /// Creates an empty simulated object store. `faults` counts its operations and chooses which one fails.
     #[must_use]
     pub fn new(faults: Faults) -> Self {
@@ -201,6 +207,10 @@ impl SimBlobs {
     ) -> StoreFuture<'a, T> {
         Box::pin(async move {
             tokio::task::yield_now().await;
+            let latency = *self.latency.lock();
+            if !latency.is_zero() {
+                tokio::time::sleep(latency).await;
+            }
             let failed = || BlobError::Failed { key: key.to_owned(), reason: "simulated".to_owned() };
             match self.faults.next() {
                 None => operation(&mut self.inner.lock()),

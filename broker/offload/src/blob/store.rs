@@ -1,6 +1,7 @@
 //! Opens the backend for a store URL: `s3://`, `gs://`, `az://` or `file://`.
 
 use super::azure::{self, Azure};
+use super::congestion::{ControlledConnector, Controller, Priority};
 use super::directory::Directory;
 use super::metered::Metered;
 pub use super::setup::SetUpError;
@@ -14,6 +15,10 @@ use geminga_common::low_priority::LowPriorityPool;
 use object_store::path::Path;
 use std::sync::Arc;
 
+/// The requests per second that throttling leaves to a write-ahead log. It has its own backoff, and after an outage its
+/// producers wait for a recovery of up to 1200 requests.
+const LOG_RATE_FLOOR: f64 = 300.0;
+
 /// Opens the configured store without contacting it. Requests to a bucket are counted in `meters`, and
 /// connections run on the low-priority pool `pool`. A `file://` store uses neither.
 ///
@@ -25,16 +30,17 @@ pub fn open(
     meters: &Meters,
     pool: LowPriorityPool,
 ) -> Result<Arc<dyn BlobStore>, SetUpError> {
-    open_with_rate_floor(config, clock, meters, pool, 0.0)
+    open_shared(config, clock, meters, pool, Arc::default(), Priority::Bulk)
 }
 
-/// Like [`open`], but throttling always allows `floor` requests per second.
-pub(crate) fn open_with_rate_floor(
+/// Like [`open`], for one of several clients that share the store's `controller`.
+pub(crate) fn open_shared(
     config: &Config,
     clock: Arc<dyn Clock>,
     meters: &Meters,
     pool: LowPriorityPool,
-    floor: f64,
+    controller: Arc<Controller>,
+    priority: Priority,
 ) -> Result<Arc<dyn BlobStore>, SetUpError> {
     reject_secrets(config)?;
     if !config.endpoint.is_empty() {
@@ -59,11 +65,18 @@ pub(crate) fn open_with_rate_floor(
         return Err(SetUpError::Credentials(why));
     }
     let counted = Metered::new(meters.clone(), bucket, &config.endpoint, pool.clone());
-    let connector = ThrottledConnector::new(clock.clone(), Arc::new(counted)).with_floor(floor);
+    let controlled = ControlledConnector {
+        to: Arc::new(counted.clone()),
+        controller,
+        priority,
+        is_for_store: Arc::new(move |request| counted.is_for_bucket(request)),
+    };
+    let floor = if priority == Priority::Log { LOG_RATE_FLOOR } else { 0.0 };
+    let connector = ThrottledConnector::new(clock.clone(), controlled).with_floor(floor);
     let store: Arc<dyn BlobStore> = match scheme {
         "s3" => Arc::new(s3::open(config, at, clock, connector, pool)?),
-        "gs" => Arc::new(gcs::open(config, at, clock, connector)?),
-        _ => Arc::new(Azure::open(config, at, clock, connector)?),
+        "gs" => Arc::new(gcs::open(config, at, clock, connector, pool)?),
+        _ => Arc::new(Azure::open(config, at, clock, connector, pool)?),
     };
     Ok(store)
 }

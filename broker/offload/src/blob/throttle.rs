@@ -8,6 +8,7 @@
 //! [`Throttle`] computes the delays without I/O. [`ThrottledConnector`] applies them below the signing and
 //! retry layers. If a signature expires while its request waits, the store rejects the request, as intended.
 
+use super::congestion::{Congestion, ControlledConnector};
 use geminga_common::clock::{Clock, Mono};
 use object_store::ClientOptions;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
@@ -32,7 +33,7 @@ const RESET_AFTER: Duration = Duration::from_secs(60);
 /// expire.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(20);
 
-/// Statistics on the object store's rate limiting (429 and 503 responses) and the resulting delays.
+/// Statistics on the object store's rate limiting (429 and 503 responses), the resulting delays, and congestion.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct ThrottleStats {
     /// Responses with status 429 or 503.
@@ -45,8 +46,10 @@ pub struct ThrottleStats {
     pub retry_afters: u64,
     /// The current limit in requests per second; `None` if there is none.
     pub rate: Option<f64>,
-    /// How long requests have been outstanding without any response.
+    /// How long requests have been outstanding without any response, beyond the time that their uploads need.
     pub silent: Duration,
+    /// The state of the link to the store.
+    pub congestion: Congestion,
 }
 
 /// The adaptive limit on the request rate to one object store.
@@ -148,7 +151,7 @@ impl Throttle {
 /// An HTTP connector whose clients share one [`Throttle`].
 #[derive(Clone)]
 pub(super) struct ThrottledConnector {
-    to: Arc<dyn HttpConnector>,
+    to: ControlledConnector,
     throttle: Arc<Mutex<Throttle>>,
     clock: Arc<dyn Clock>,
 }
@@ -160,7 +163,7 @@ struct Service {
 
 impl ThrottledConnector {
     /// Wraps the HTTP connector `to`, so that its requests slow down when the object store throttles them.
-    pub(super) fn new(clock: Arc<dyn Clock>, to: Arc<dyn HttpConnector>) -> Self {
+    pub(super) fn new(clock: Arc<dyn Clock>, to: ControlledConnector) -> Self {
         Self { to, throttle: Arc::default(), clock }
     }
 
@@ -171,7 +174,9 @@ impl ThrottledConnector {
     }
 
     pub(super) fn stats(&self) -> ThrottleStats {
-        self.throttle.lock().stats(self.clock.mono())
+        let congestion = self.to.stats();
+        let stats = self.throttle.lock().stats(self.clock.mono());
+        ThrottleStats { congestion, silent: stats.silent.saturating_sub(congestion.transfer_time), ..stats }
     }
 }
 
@@ -382,7 +387,7 @@ mod tests {
     #[tokio::test]
     async fn retry_after_delays_the_next_request() {
         let clock = Arc::new(geminga_common::clock::ManualClock::at_wall_ms(0));
-        let to = Arc::new(object_store::client::ReqwestConnector::default());
+        let to = ControlledConnector::alone(object_store::client::ReqwestConnector::default());
         let connector = ThrottledConnector { to, throttle: Arc::default(), clock };
         let service = Service { inner: HttpClient::new(Refuses), connector };
         service.call(HttpRequest::new(Vec::new().into())).await.unwrap();
