@@ -4,6 +4,7 @@ use crate::deps::Config;
 use crate::error::{Fenced, Stopped};
 use crate::format::{self, HEADER_LEN, Kind, Piece};
 use crate::record::WalId;
+use crate::sizes::Sizes;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Entry;
 use geminga_common::ids::{EntryId, LedgerId};
@@ -31,6 +32,13 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    fn extend(&mut self, later: Self) {
+        self.bytes += later.bytes;
+        for (ledger, (listener, entries)) in later.ledgers {
+            self.ledgers.entry(ledger).or_insert_with(|| (listener, Vec::new())).1.extend(entries);
+        }
+    }
+
     /// The object, and the calls that acknowledge its entries.
     pub(crate) fn encode(self, wal: WalId, number: u64) -> (Bytes, Vec<(Listener, Receipt)>) {
         let mut object = format::header(Kind::Log, wal, number, self.bytes, &[]);
@@ -54,14 +62,15 @@ struct Stored {
     at: Instant,
 }
 
-#[derive(Default)]
 pub(crate) struct Buffer {
+    /// The sender keeps them up to date.
+    pub(crate) sizes: Sizes,
     /// The ledgers that accept appends, each with its next entry.
     open: BTreeMap<LedgerId, (Listener, u64)>,
     /// Ledgers that were drained while they were not open. Their creator may be about to open them.
     barred: BTreeSet<LedgerId>,
     pub(crate) is_closed: bool,
-    /// Not yet sent. Only the last one grows.
+    /// Not yet sent. Only the last one takes appends.
     waiting: VecDeque<Batch>,
     /// The number of the first waiting batch.
     pub(crate) next: u64,
@@ -74,6 +83,21 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
+    pub(crate) fn new(sizes: Sizes) -> Self {
+        Self {
+            sizes,
+            open: BTreeMap::new(),
+            barred: BTreeSet::new(),
+            is_closed: false,
+            waiting: VecDeque::new(),
+            next: 0,
+            floor: 0,
+            stored: VecDeque::new(),
+            stored_bytes: 0,
+            wanted: BTreeSet::new(),
+        }
+    }
+
     pub(crate) fn open(&mut self, ledger: LedgerId, listener: Listener) -> Result<(), Fenced> {
         if self.is_closed || self.barred.remove(&ledger) || self.open.contains_key(&ledger) {
             return Err(Fenced);
@@ -107,29 +131,24 @@ impl Buffer {
     }
 
     /// Returns whether the sender must look again, because the first batch has begun or is full.
-    pub(crate) fn append(
-        &mut self,
-        config: &Config,
-        ledger: LedgerId,
-        entries: Vec<Entry>,
-    ) -> Result<bool, Fenced> {
-        let before = (self.waiting.is_empty(), self.has_full_batch(config));
+    pub(crate) fn append(&mut self, ledger: LedgerId, entries: Vec<Entry>) -> Result<bool, Fenced> {
+        let before = (self.waiting.is_empty(), self.has_full_batch());
         let (listener, next) = self.open.get_mut(&ledger).filter(|_| !self.is_closed).ok_or(Fenced)?;
         for entry in entries {
             assert_eq!(entry.id.0, *next, "the entries of a ledger are consecutive");
             *next += 1;
-            if self.waiting.back().is_none_or(|it| it.bytes >= config.log_bytes) {
+            if self.waiting.back().is_none_or(|it| it.bytes >= self.sizes.log_bytes) {
                 self.waiting.push_back(Batch::default());
             }
             let batch = self.waiting.back_mut().expect("a batch was added");
             batch.bytes += format::stored_len(&entry);
             batch.ledgers.entry(ledger).or_insert_with(|| (listener.clone(), Vec::new())).1.push(entry);
         }
-        Ok(before != (self.waiting.is_empty(), self.has_full_batch(config)))
+        Ok(before != (self.waiting.is_empty(), self.has_full_batch()))
     }
 
-    fn has_full_batch(&self, config: &Config) -> bool {
-        self.waiting.front().is_some_and(|it| it.bytes >= config.log_bytes)
+    fn has_full_batch(&self) -> bool {
+        self.waiting.len() > 1 || self.waiting.front().is_some_and(|it| it.bytes >= self.sizes.log_bytes)
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
@@ -148,9 +167,17 @@ impl Buffer {
 
     /// The next batch with its number, if it is full or `is_due`.
     pub(crate) fn take(&mut self, config: &Config, is_due: bool) -> Option<(u64, Batch)> {
-        let may_start = self.can_send(config) && (is_due || self.has_full_batch(config));
-        let batch = self.waiting.pop_front_if(|_| may_start)?;
+        let may_start = self.can_send(config) && (is_due || self.has_full_batch());
+        let mut batch = self.waiting.pop_front_if(|_| may_start)?;
         self.next += 1;
+        // The size may have grown since the batches were cut. Merging renumbers them, so no caller may wait for them.
+        if self.wanted.last().is_none_or(|floor| *floor < self.next) {
+            let log_bytes = self.sizes.log_bytes;
+            while let Some(later) = self.waiting.pop_front_if(|later| batch.bytes + later.bytes <= log_bytes)
+            {
+                batch.extend(later);
+            }
+        }
         Some((self.next - 1, batch))
     }
 
@@ -179,7 +206,7 @@ impl Buffer {
     pub(crate) fn flush_time(&self, config: &Config) -> Option<Instant> {
         let oldest = self.stored.front()?.at;
         let is_wanted = self.wanted.first().is_some_and(|it| *it <= self.stored_end());
-        Some(if is_wanted || self.stored_bytes >= config.flush_bytes {
+        Some(if is_wanted || self.stored_bytes >= self.sizes.flush_bytes {
             oldest
         } else {
             oldest + config.flush_interval
@@ -212,5 +239,48 @@ impl Buffer {
             }
         }
         found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_bookie_client::entry::{Header, Kind};
+    use geminga_common::ids::MessageIndex;
+    use geminga_offload::blob::Congestion;
+
+    fn sizes(window_bytes: u64) -> Sizes {
+        Sizes::new(
+            &Config::default(),
+            &Congestion { window_bytes: Some(window_bytes), ..Congestion::default() },
+        )
+    }
+
+    /// Appends eight entries under a small window, and returns the last entry of each log object under a large one.
+    fn objects_of_a_burst(wants_flush: bool) -> Vec<u64> {
+        let ledger = LedgerId(1);
+        let header = Header {
+            kind: Kind::Messages,
+            messages: 1,
+            first_index: MessageIndex(0),
+            timestamp_ms: 0,
+            bytes_before: 0,
+        };
+        let mut buffer = Buffer::new(sizes(8000));
+        buffer.open(ledger, Arc::new(drop)).unwrap();
+        let entries = (0..8).map(|id| Entry::new(ledger, EntryId(id), header, vec![0; 1000]));
+        buffer.append(ledger, entries.collect()).unwrap();
+        if wants_flush {
+            assert_eq!(buffer.want_flush(), 4);
+        }
+        buffer.sizes = sizes(20_000);
+        let batches = std::iter::from_fn(|| buffer.take(&Config::default(), true));
+        batches.map(|(number, batch)| batch.encode(WalId(1), number).1[0].1.last.0).collect()
+    }
+
+    #[test]
+    fn log_objects_follow_the_window_unless_a_flush_waits_for_their_numbers() {
+        assert_eq!(objects_of_a_burst(false), [3, 7]);
+        assert_eq!(objects_of_a_burst(true), [1, 3, 5, 7]);
     }
 }

@@ -3,6 +3,7 @@
 //! An uploader may commit only while its next name is in the record. Every commit removes all other uploaders, so a
 //! registered uploader knows that the manifest has not changed since it registered.
 
+use crate::deps::Config;
 use crate::error::WalError;
 use crate::format::Piece;
 use crate::injected_bugs::{InjectedBug, active};
@@ -61,7 +62,9 @@ pub(crate) async fn register(at: Objects<'_>, base: &WalRecord) -> Result<Option
 /// The uploader must call [`abandon`] unless the outcome is current.
 pub(crate) async fn apply(at: Objects<'_>, change: Change) -> Outcome {
     let Change { state, first, mut manifest, pieces, generation, garbage } = change;
-    let packed = segments::pack(&at.deps.config, at.wal, first, generation, pieces);
+    let sizes = at.deps.sizes();
+    let config = Config { segment_bytes: sizes.segment_bytes, ..at.deps.config };
+    let packed = segments::pack(&config, at.wal, first, generation, pieces);
     let name = first.plus(packed.len() as u64);
     let mut objects = Vec::new();
     for (segment, object) in packed {
@@ -75,7 +78,7 @@ pub(crate) async fn apply(at: Objects<'_>, change: Change) -> Outcome {
         _ = at.put(name, &segments::coalesce(&object)).await;
     };
     let parallel = if state == State::Open { PARALLEL_PUTS_WHILE_OPEN } else { PARALLEL_PUTS };
-    stream::iter(objects).for_each_concurrent(parallel, put).await;
+    stream::iter(objects).for_each_concurrent(parallel.max(sizes.parallel_segments), put).await;
     let manifest_bytes = at.put(name, &manifest.to_object(at.wal, name)).await;
     let commit = |record: &mut WalRecord| {
         let ignores_state = active(InjectedBug::FlushDuringRecovery) && state == State::Open;

@@ -1,6 +1,9 @@
 //! The dependencies and settings of write-ahead logs.
 
+use crate::progress::Progress;
+use crate::record::WalId;
 use crate::run_cache::RunCache;
+use crate::sizes::Sizes;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::low_priority::LowPriorityPool;
@@ -11,9 +14,10 @@ use geminga_common::rng::Rng;
 use geminga_offload::blob::BlobStore;
 use geminga_offload::key::cluster_prefix;
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::fmt::Display;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// For calls to both stores.
@@ -22,7 +26,10 @@ pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Dura
 /// A failed request explains a wait for this long.
 pub(crate) const FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Sizes and times.
+/// From this failure on, counted from 0, a request no longer counts as merely slow.
+const REPEATED_FAILURE: u32 = 3;
+
+/// Sizes and times. A slow link lowers the sizes of log objects, flushes and segments.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// A log object is stored at once when it has this size.
@@ -39,7 +46,7 @@ pub struct Config {
     pub run_bytes: usize,
     /// If a ledger has less than this in a flush, its entries go to a segment that is merged later.
     pub short_bytes: usize,
-    /// The writer stops if entries have waited this long without any acknowledgement.
+    /// The writer stops if entries have waited this long without any finished upload.
     pub stall_timeout: Duration,
     /// The store refuses a segment or manifest that arrives this long after it was signed.
     pub request_lifetime: Duration,
@@ -90,6 +97,9 @@ pub struct Deps {
     pub(crate) last_failure: Mutex<Option<(Mono, String)>>,
     /// The first and the latest failure of the object store since its last answer.
     pub(crate) outage: Mutex<Option<(Mono, Mono)>>,
+    pub(crate) progress: Progress,
+    /// The locks of the logs that this process is recovering.
+    pub(crate) recoveries: Mutex<HashMap<WalId, Weak<tokio::sync::Mutex<()>>>>,
     pub(crate) runs: RunCache,
     pub(crate) counters: Counters,
 }
@@ -108,6 +118,8 @@ impl Deps {
             (cluster_prefix(cluster), Keys::new(cluster), Mutex::new(Rng::from_system()));
         let (pool, log, last_failure, outage, runs, counters) = Default::default();
         Self {
+            progress: Progress::new(blobs.clone()),
+            recoveries: Mutex::default(),
             blobs,
             prefix,
             meta,
@@ -122,6 +134,19 @@ impl Deps {
             runs,
             counters,
         }
+    }
+
+    pub(crate) fn sizes(&self) -> Sizes {
+        Sizes::new(&self.config, &self.progress.congestion())
+    }
+
+    /// Held during a recovery, because two in one process would send the same bytes over the same link.
+    pub(crate) fn recovery_lock(&self, wal: WalId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.recoveries.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(&wal).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(wal, Arc::downgrade(&lock));
+        lock
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -152,6 +177,9 @@ impl Deps {
             tracing::warn!(%error, suppressed, "a request of the write-ahead log failed; retrying");
         }
         *self.last_failure.lock() = Some((self.clock.mono(), error.to_string()));
+        if failure >= REPEATED_FAILURE {
+            self.progress.failed_repeatedly();
+        }
         let delay = BACKOFF.delay(failure, &mut self.rng.lock());
         tokio::time::sleep(delay).await;
     }

@@ -10,6 +10,7 @@
 //! | `change`, `segments` | replaces a manifest; packs runs into segments |
 //! | `format`, `manifest`, `record` | the stored forms of objects, of manifests and of metadata |
 //! | `objects`, `metadata` | calls to the two stores, with their retries |
+//! | `progress`, `sizes` | tells a slow store from a failed one; fits objects to a slow link |
 //! | `check`, `rollback` | the parts of `storage fsck` and `accept-metadata` |
 //! | `deps`, `error` | dependencies and settings; errors |
 //! | `injected_bugs`, `simulation` | deliberate bugs; the simulation that must detect them |
@@ -26,6 +27,7 @@ mod ledgers;
 mod manifest;
 mod metadata;
 mod objects;
+mod progress;
 mod reader;
 mod record;
 mod recovery;
@@ -34,6 +36,7 @@ mod run_cache;
 mod segments;
 #[cfg(test)]
 mod simulation;
+mod sizes;
 mod sweep;
 mod writer;
 
@@ -41,4 +44,5 @@ pub use check::{Checked, check, may_hold_entries};
 pub use deps::{Config, Deps};
 pub use error::WalError;
 pub use ledgers::{Host, Peers, Router, Stats};
+pub use progress::Slowness;
 pub use rollback::{Held, Logs, adopt_manifests};

@@ -7,14 +7,8 @@ use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::Manifest;
 use crate::record::{Name, WalId, WalRecord};
 use bytes::Bytes;
-use geminga_common::retry::Backoff;
 use geminga_offload::blob::{BlobError, StoreFuture};
 use std::ops::Range;
-use std::time::Duration;
-
-/// A request is repeated when it takes this long, plus a second for every [`SLOW_BYTES_PER_SECOND`].
-const TIMEOUT: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
-const SLOW_BYTES_PER_SECOND: u64 = 8 << 20;
 
 pub(crate) enum LogObject {
     Absent,
@@ -65,28 +59,20 @@ impl Objects<'_> {
         key(&self.deps.prefix, self.wal, name)
     }
 
-    /// Repeats a request until the store answers it. Fails only if the object is missing or too short.
-    async fn persist<'a, T>(
-        self,
-        bytes: u64,
-        request: impl Fn() -> StoreFuture<'a, T>,
-    ) -> Result<T, WalError> {
-        let (mut failures, mut timeouts) = (0, TIMEOUT.start());
-        let mut limit = timeouts.next_delay();
+    /// Repeats a request until the store answers it. Fails only if the object is missing or too short. The store's
+    /// congestion controller sets the timeouts.
+    async fn persist<'a, T>(self, request: impl Fn() -> StoreFuture<'a, T>) -> Result<T, WalError> {
+        let mut failures = 0;
         loop {
-            let allowed = limit + limit * (bytes / SLOW_BYTES_PER_SECOND) as u32;
-            match tokio::time::timeout(allowed, request()).await.map(|it| it.map_err(WalError::from)) {
-                Ok(Err(error @ WalError::Unavailable(_))) => {
+            match request().await.map_err(WalError::from) {
+                Err(error @ WalError::Unavailable(_)) => {
                     self.deps.store_failed(error.to_string());
                     self.deps.back_off(failures, error).await
                 }
-                Ok(result) => {
+                result => {
                     *self.deps.outage.lock() = None;
+                    self.deps.progress.advanced();
                     return result;
-                }
-                Err(_) => {
-                    self.deps.store_failed(format!("the object store did not answer within {allowed:?}"));
-                    limit = timeouts.next_delay();
                 }
             }
             failures += 1;
@@ -96,13 +82,17 @@ impl Objects<'_> {
     /// Returns whether this call is known to have created the log object. `false` does not prove that it exists.
     pub(crate) async fn create(self, number: u64, object: &Bytes) -> bool {
         let key = self.log_key(number);
-        self.persist(object.len() as u64, || self.deps.blobs.create(&key, vec![object.clone()])).await
-            == Ok(true)
+        let is_created =
+            self.persist(|| self.deps.blobs.create(&key, vec![object.clone()])).await == Ok(true);
+        if is_created {
+            self.deps.progress.uploaded();
+        }
+        is_created
     }
 
     pub(crate) async fn read_log(self, number: u64) -> Result<LogObject, WalError> {
         let key = self.log_key(number);
-        let read = async { self.read(&key, 0..self.persist(0, || self.deps.blobs.size(&key)).await?).await };
+        let read = async { self.read(&key, 0..self.persist(|| self.deps.blobs.size(&key)).await?).await };
         match read.await {
             Err(WalError::Missing(_)) => Ok(LogObject::Absent),
             Ok(object) if object == format::seal(self.wal, number) => Ok(LogObject::Seal),
@@ -114,7 +104,7 @@ impl Objects<'_> {
     }
 
     pub(crate) async fn read(self, key: &str, range: Range<u64>) -> Result<Bytes, WalError> {
-        self.persist(range.end - range.start, || self.deps.blobs.range(key, range.clone())).await
+        self.persist(|| self.deps.blobs.range(key, range.clone())).await
     }
 
     /// Returns the object's size.
@@ -122,11 +112,10 @@ impl Objects<'_> {
         let (key, size) = (self.key(name), object.iter().map(|it| it.len() as u64).sum());
         let until_ms = || self.deps.wall_ms_after(self.deps.config.request_lifetime);
         // A store answers "not found" if its bucket is missing.
-        while let Err(error) =
-            self.persist(size, || self.deps.blobs.put(&key, object.to_vec(), until_ms())).await
-        {
+        while let Err(error) = self.persist(|| self.deps.blobs.put(&key, object.to_vec(), until_ms())).await {
             self.deps.back_off(u32::MAX, error).await;
         }
+        self.deps.progress.uploaded();
         size
     }
 

@@ -30,6 +30,7 @@ const PARALLEL_READS: usize = 32;
 /// The log does not exist, or an object that it needs is missing or corrupt. It stays unsealed.
 pub(crate) async fn recover(deps: &Arc<Deps>, wal: WalId) -> Result<Reader, WalError> {
     let at = Objects { deps, wal };
+    let _only_recovery = deps.recovery_lock(wal).lock_owned().await;
     let (mut record, deadline) = (metadata::load(at).await?, Instant::now() + HEAD_START);
     while record.state() == State::Recovering && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;

@@ -11,7 +11,7 @@ use crate::manifest::Manifest;
 use crate::metadata;
 use crate::objects::{LogObject, Objects};
 use crate::reader::{Reader, select};
-use crate::record::{CHANGE_OBJECTS_MAX, Garbage, Name, Numbers, State, WINDOW, WalId, WalRecord};
+use crate::record::{CHANGE_OBJECTS_MAX, Garbage, Name, Numbers, State, WalId, WalRecord};
 use crate::recovery::recover;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -29,6 +29,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, sleep_until};
+
+/// A drain fails if no upload finishes for this long. The other owner may have a better connection to the store.
+const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The calls that acknowledge the entries of each log object in flight, oldest first.
 type Receipts = VecDeque<Vec<(Listener, Receipt)>>;
@@ -62,7 +65,8 @@ impl Wal {
         let ops =
             vec![Op::put(&key, record.encode_to_vec()), Op::put(deps.keys.open_wal(at.wal.0), record.writer)];
         metadata::commit(at, Txn { compares: vec![Compare::Absent(key)], ops }).await;
-        let (buffer, wants_collection, wake_sender, wake_flusher, stop, sealed) = Default::default();
+        let buffer = Mutex::new(Buffer::new(deps.sizes()));
+        let (wants_collection, wake_sender, wake_flusher, stop, sealed) = Default::default();
         let (deps, reader, floor) =
             (deps.clone(), Arc::new(Reader::new(deps, at.wal)), watch::Sender::new(Some(0)));
         let this = Arc::new(Self {
@@ -120,7 +124,7 @@ impl Wal {
     /// # Errors
     /// The log is fenced or closed, or the ledger is released or drained.
     pub(crate) fn append(&self, ledger: LedgerId, entries: Vec<Entry>) -> Result<(), Fenced> {
-        if self.buffer.lock().append(&self.deps.config, ledger, entries)? {
+        if self.buffer.lock().append(ledger, entries)? {
             self.wake_sender.notify_one();
         }
         Ok(())
@@ -134,10 +138,14 @@ impl Wal {
     /// Ends the appends of ledgers on behalf of another owner, and flushes them. Their listeners then get an error.
     ///
     /// # Errors
-    /// The log is fenced, and the other owner must [`recover`] it.
+    /// The log is fenced or its uploads have stalled, and the other owner must [`recover`] it.
     pub(crate) async fn drain(&self, ledgers: &[LedgerId]) -> Result<(), Fenced> {
         let listeners: Vec<_> = ledgers.iter().filter_map(|it| self.buffer.lock().bar(*it)).collect();
-        let flushed = self.flush().await;
+        let flushed = tokio::select! {
+            biased;
+            flushed = self.flush() => flushed,
+            () = self.deps.progress.uploads_stall(Instant::now(), DRAIN_STALL_TIMEOUT) => Err(Fenced),
+        };
         listeners.iter().for_each(|it| it(Err(Stopped::Fenced)));
         flushed
     }
@@ -222,7 +230,10 @@ impl Wal {
     async fn send(&self, receipts: &mut Receipts) -> Stopped {
         let (config, mut puts, mut due_at) = (&self.deps.config, FuturesOrdered::new(), Instant::now());
         loop {
-            while puts.len() < WINDOW
+            let sizes = self.deps.sizes();
+            self.buffer.lock().sizes = sizes;
+            let window = sizes.log_window(self.buffer.lock().stored_bytes);
+            while puts.len() < window
                 && let Some((mut number, batch)) =
                     { self.buffer.lock().take(config, due_at <= Instant::now()) }
             {
@@ -232,7 +243,7 @@ impl Wal {
                 receipts.push_back(receipt);
                 due_at = Instant::now() + config.log_interval;
             }
-            let can_send = puts.len() < WINDOW && self.buffer.lock().can_send(config);
+            let can_send = puts.len() < window && self.buffer.lock().can_send(config);
             let is_waiting = !puts.is_empty() || self.buffer.lock().has_waiting();
             let since = is_waiting.then(|| self.waiting_since.lock().unwrap_or_else(Instant::now));
             *self.waiting_since.lock() = since;
@@ -248,7 +259,9 @@ impl Wal {
                 }
                 () = self.wake_sender.notified() => {}
                 () = sleep_until(due_at), if can_send => {}
-                () = sleep_until(since.unwrap_or(due_at) + config.stall_timeout), if is_waiting => return Stopped::Stalled,
+                () = self.deps.progress.uploads_stall(since.unwrap_or(due_at), config.stall_timeout), if is_waiting => {
+                    return Stopped::Stalled;
+                }
             }
         }
     }

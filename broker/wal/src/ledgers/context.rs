@@ -14,6 +14,7 @@ use geminga_common::tasks::{OnFailure, TaskGroup};
 use geminga_offload::Tier;
 use geminga_offload::meters::Meters;
 use parking_lot::Mutex;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use std::time::Duration;
 pub trait Peers: Send + Sync {
     /// Whether the process holds its lease.
     fn is_alive(&self, writer: &str) -> bool;
-    /// Calls [`Router::drain`](super::Router::drain) in that process. `false` unless it confirms in time.
+    /// Calls [`Router::drain`](super::Router::drain) in that process. `false` if it refuses, or stops answering.
     fn drain<'a>(&'a self, writer: &'a str, wal: WalId, ledgers: Vec<LedgerId>) -> BoxFuture<'a, bool>;
 }
 
@@ -69,28 +70,43 @@ impl Context {
             return Err(StoreFailure { code: Code::OBJECT_STORE_NOT_CONFIGURED, reason });
         };
         let store = tier.open_log_store(meta, tasks).map_err(failure)?;
-        let deps = Deps::new(&tier.cluster, store.blobs, meta.clone(), clock.clone(), config.clone());
-        Ok(opened.insert((Arc::new(Deps { pool: store.pool, ..deps }), store.meters)).0.clone())
+        let mut deps = Deps::new(&tier.cluster, store.blobs, meta.clone(), clock.clone(), config.clone());
+        deps.pool = store.pool;
+        Ok(opened.insert((Arc::new(deps), store.meters)).0.clone())
+    }
+
+    /// `None` if this process has not used a log.
+    pub(super) fn opened_deps(&self) -> Option<Arc<Deps>> {
+        self.opened.lock().as_ref().map(|(deps, _)| deps.clone())
     }
 
     /// Why a request to either store has failed recently.
     pub(super) fn recent_failure(&self) -> Option<String> {
-        let (at, text) = self.opened.lock().as_ref()?.0.last_failure.lock().clone()?;
-        (self.host.clock.mono() < at + FAILURE_LIFETIME).then_some(text)
+        let deps = self.opened_deps()?;
+        let call = deps.last_failure.lock().clone();
+        let call = call.filter(|(at, _)| self.host.clock.mono() < *at + FAILURE_LIFETIME);
+        // The store's client repeats a request several times before its call fails.
+        let attempt = deps.progress.congestion().failure.filter(|(at, _)| at.elapsed() < FAILURE_LIFETIME);
+        call.map(|(_, text)| text).or(attempt.map(|(_, error)| error.to_string()))
     }
 
-    /// Waits for `work`, which returns `None` if the process is stopping.
+    /// Waits for `work` unless nothing advances for `limit`. `work` returns `None` if the process is stopping.
     pub(super) async fn within<T>(
         &self,
         limit: Duration,
         work: impl Future<Output = Option<T>>,
     ) -> Result<T, StoreFailure> {
-        let reason = match tokio::time::timeout(limit, work).await {
-            Ok(Some(result)) => return Ok(result),
-            Ok(None) => "the broker is stopping".to_owned(),
-            Err(_) => self
-                .recent_failure()
-                .unwrap_or_else(|| format!("the object store did not answer within {limit:?}")),
+        let mut work = pin!(work);
+        let reason = loop {
+            match tokio::time::timeout(limit, &mut work).await {
+                Ok(Some(result)) => return Ok(result),
+                Ok(None) => break "the broker is stopping".to_owned(),
+                Err(_) if self.opened_deps().is_some_and(|deps| deps.progress.is_advancing(limit)) => {}
+                Err(_) => {
+                    let silence = || format!("the object store did not answer within {limit:?}");
+                    break self.recent_failure().unwrap_or_else(silence);
+                }
+            }
         };
         Err(StoreFailure { code: Code::OBJECT_STORE_UNAVAILABLE, reason })
     }

@@ -12,6 +12,14 @@ use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::AcqRel, Ordering::Acquire, Ordering::Release};
+use std::time::Duration;
+use tokio::time::timeout;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+fn stopping() -> Result<(), WalError> {
+    Err(WalError::Unavailable("the broker is stopping".to_owned()))
+}
 
 #[derive(Default)]
 pub(super) struct ForeignLogs(Mutex<HashMap<WalId, Arc<ForeignLog>>>);
@@ -19,15 +27,13 @@ pub(super) struct ForeignLogs(Mutex<HashMap<WalId, Arc<ForeignLog>>>);
 impl ForeignLogs {
     pub(super) fn get(&self, deps: &Arc<Deps>, wal: WalId) -> Arc<ForeignLog> {
         let new = || {
-            let (reader, (is_sealed, was_used, undrained, draining)) =
-                (Arc::new(Reader::new(deps, wal)), Default::default());
             Arc::new(ForeignLog {
                 deps: deps.clone(),
-                reader,
-                is_sealed,
-                was_used,
-                undrained,
-                draining,
+                reader: Arc::new(Reader::new(deps, wal)),
+                is_sealed: AtomicBool::new(false),
+                was_used: AtomicBool::new(false),
+                undrained: Mutex::default(),
+                draining: SharedWork::new(),
                 sealing: SharedWork::new(),
             })
         };
@@ -50,33 +56,53 @@ pub(super) struct ForeignLog {
     was_used: AtomicBool,
     /// The ledgers that callers wait for. One request to the writer drains them all.
     undrained: Mutex<BTreeSet<LedgerId>>,
-    draining: tokio::sync::Mutex<()>,
+    draining: SharedWork<Result<(), WalError>>,
     sealing: SharedWork<Result<(), WalError>>,
 }
 
 impl ForeignLog {
     /// Completes when the ledger can no longer grow, and the reader has all its entries. A writer that does not confirm
     /// that is fenced, which interrupts all its topics.
-    pub(super) async fn finish(self: &Arc<Self>, cx: &Context, ledger: LedgerId) -> Result<(), WalError> {
-        if self.is_sealed.load(Acquire) {
-            return Ok(());
-        }
+    pub(super) async fn finish(
+        self: &Arc<Self>,
+        cx: &Arc<Context>,
+        ledger: LedgerId,
+    ) -> Result<(), WalError> {
         self.undrained.lock().insert(ledger);
-        let _draining = self.draining.lock().await;
-        if self.is_sealed.load(Acquire) || !self.undrained.lock().contains(&ledger) {
-            return Ok(());
+        while !self.is_sealed.load(Acquire) && self.undrained.lock().contains(&ledger) {
+            // It outlives its callers, or those with a short timeout would request one flush after another.
+            let drain = self.clone().drain(cx.clone());
+            self.draining
+                .join(&cx.host.tasks, "drain a write-ahead log", drain)
+                .await
+                .unwrap_or_else(stopping)?;
         }
-        let (ledgers, at) = (self.undrained.lock().clone(), self.reader.at());
-        let record = metadata::load(at).await?;
+        self.undrained.lock().remove(&ledger);
+        Ok(())
+    }
+
+    async fn drain(self: Arc<Self>, cx: Arc<Context>) -> Result<(), WalError> {
+        let ledgers = self.undrained.lock().clone();
+        let record = metadata::load(self.reader.at()).await?;
         let may_answer = record.state() == State::Open && record.writer != cx.host.name;
-        if may_answer && cx.host.peers.drain(&record.writer, at.wal, ledgers.iter().copied().collect()).await
-        {
+        if may_answer && self.ask_writer(&cx, &record.writer, &ledgers).await {
             self.reader.refresh().await?;
         } else {
-            self.seal(cx).await?;
+            self.seal(&cx).await?;
         }
         self.undrained.lock().retain(|it| !ledgers.contains(it));
         Ok(())
+    }
+
+    /// The wait counts as progress, because the writer refuses if its flush stalls.
+    async fn ask_writer(&self, cx: &Context, writer: &str, ledgers: &BTreeSet<LedgerId>) -> bool {
+        let mut answer = cx.host.peers.drain(writer, self.reader.at().wal, ledgers.iter().copied().collect());
+        loop {
+            self.deps.progress.advanced();
+            if let Ok(is_drained) = timeout(PROGRESS_INTERVAL, &mut answer).await {
+                return is_drained;
+            }
+        }
     }
 
     pub(super) async fn seal(self: &Arc<Self>, cx: &Context) -> Result<(), WalError> {
@@ -86,7 +112,6 @@ impl ForeignLog {
             this.is_sealed.store(true, Release);
             Ok(())
         };
-        let stopping = || Err(WalError::Unavailable("the broker is stopping".to_owned()));
         let seal = async move { pool.run(seal).await.unwrap_or_else(|_| stopping()) };
         self.sealing.join(&cx.host.tasks, "recover a write-ahead log", seal).await.unwrap_or_else(stopping)
     }

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The longest time without progress.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before the metadata store is watched again.
 const REWATCH_PAUSE: Duration = Duration::from_secs(1);
@@ -85,6 +86,7 @@ pub(super) async fn probe(cx: &Context) -> Result<(), StoreFailure> {
     let deps = cx.deps()?;
     let key = key::identity(cx.host.tier.as_ref().map_or("", |tier| &tier.cluster));
     let identity = deps.blobs.get_small(&key).await.map_err(failure)?;
+    deps.progress.advanced();
     if deps.blobs.create(&key, vec![identity]).await.map_err(failure)? {
         let reason =
             "the object store ignores If-None-Match, which the storage class `object` needs".to_owned();

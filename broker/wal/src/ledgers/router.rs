@@ -6,6 +6,7 @@ use super::maintenance;
 use super::own::{self, OwnLog};
 use super::writer::{LedgerWriter, close_plan};
 use crate::error::{WalError, failure};
+use crate::progress::Slowness;
 use crate::record::OpenLedger;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The limit for a read, and for a caller's wait for a recovery.
+/// The longest time without progress in a read, or in a caller's wait for a recovery.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -46,6 +47,8 @@ pub struct Stats {
     pub waiting: Duration,
     /// Why a request to either store has failed in the last minute.
     pub failure: Option<String>,
+    /// Set while the store is slow, but answers.
+    pub slowness: Option<Slowness>,
     /// All its requests to the object store, with retries.
     pub usage: Usage,
 }
@@ -108,8 +111,15 @@ impl Router {
             unflushed_bytes: unflushed as u64,
             waiting: waiting.max(deps.outage()),
             failure: self.cx.recent_failure(),
+            slowness: deps.progress.slowness(),
             usage: meters.usage_of(geminga_offload::cost::UNKNOWN),
         })
+    }
+
+    /// Whether this process uses a log whose store is slow, but answers.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        self.cx.opened_deps().is_some_and(|deps| deps.progress.slowness().is_some())
     }
 
     async fn read_log(

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The brokers that answer.
 #[derive(Clone, Default)]
@@ -176,6 +176,41 @@ async fn a_live_writer_gives_up_only_the_ledgers_that_another_broker_needs() {
         (taken.append(vec![entry()]), kept.append(vec![entry()])),
         (Err(AppendError::Fenced), Ok(EntryId(3)))
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_store_fails_no_start_write_or_recovery_but_a_silent_one_does() {
+    let cluster = Cluster::new();
+    cluster.blobs.set_latency(Duration::from_secs(4));
+    let dead = cluster.broker("dead");
+    let mut writer = dead.writer(cluster.create(&dead).await, Revision(0), Arc::new(drop));
+    writer.append(vec![entry()]).unwrap();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!((writer.progress().lac, dead.stats().unwrap().failure), (Some(EntryId(0)), None));
+    cluster.running.0.lock().remove("dead");
+    let closed = cluster.broker("other").recover(writer.ledger()).await.unwrap().closed;
+    assert_eq!(closed.last, Some(EntryId(0)));
+    cluster.blobs.set_latency(Duration::from_secs(3600));
+    let error = read(&cluster.broker("late"), &closed, 0, 0).await.unwrap_err();
+    assert!(error.to_string().contains("did not answer within 15s"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_drain_outlives_its_caller_and_only_a_stalled_one_is_refused() {
+    let cluster = Cluster::new();
+    let one = cluster.broker("one");
+    let other = cluster.broker("other");
+    let taken = cluster.write(&one).await;
+    let mut kept = cluster.write(&one).await;
+    cluster.blobs.set_latency(Duration::from_secs(8));
+    assert!(timeout(Duration::from_secs(1), other.recover(taken.ledger())).await.is_err());
+    assert_eq!(other.recover(taken.ledger()).await.unwrap().closed.last, Some(EntryId(2)));
+    assert_eq!(kept.append(vec![entry()]), Ok(EntryId(3)));
+    cluster.blobs.set_latency(Duration::from_secs(3600));
+    let drain = timeout(Duration::from_secs(20), async {
+        one.drain(kept.view().wal.unwrap(), &[kept.ledger()]).await
+    });
+    assert_eq!(drain.await, Ok(false));
 }
 
 #[tokio::test(start_paused = true)]

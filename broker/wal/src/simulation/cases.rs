@@ -96,6 +96,22 @@ async fn a_stalled_log_fails_its_ledgers_and_keeps_what_it_has_acknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn recoveries_in_one_process_read_a_slow_store_once() {
+    let mut requests = Vec::new();
+    for recoveries in [1, 3] {
+        let (world, wal) = start(Config::default(), 1).await;
+        append(&world, &wal, LEDGER, 3);
+        elapse(1000).await;
+        world.state.lock().latency_ms = 1500..1501;
+        let deps = world.deps();
+        let all = futures::future::try_join_all((0..recoveries).map(|_| recover(&deps, wal.id())));
+        all.await.unwrap().iter().for_each(|reader| world.check_end(LEDGER, reader));
+        requests.push(count(&world, "object store requests"));
+    }
+    assert_eq!(requests[1], requests[0] + 2, "the others only read the manifest");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_damaged_object_is_reported_and_never_ends_a_ledger() {
     let (world, wal) = start(Config::default(), 1).await;
     let (deps, flip) = (world.deps(), |bytes: &mut Vec<u8>| *bytes.last_mut().unwrap() ^= 1);
