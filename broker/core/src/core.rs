@@ -18,6 +18,7 @@ use crate::object_class;
 use crate::policies::PolicyResolver;
 use crate::quota::Quotas;
 use crate::size_limits::SizeLimits;
+use crate::slow_store::StorageTimer;
 use crate::storage::Storage;
 use crate::topic::context::TopicContext;
 use crate::topics::Topics;
@@ -226,6 +227,12 @@ impl Core {
             tracing::warn!("the metadata store did not revoke the lease in time; it will expire by itself");
         }
         in_time
+    }
+
+    /// Limits an operation that waits for storage.
+    #[must_use]
+    pub fn storage_timer(&self) -> StorageTimer {
+        self.topics.storage.timer()
     }
 
     /// Waits until an administrator asks this broker to shut down.

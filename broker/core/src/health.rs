@@ -108,7 +108,9 @@ async fn check(storage: Arc<Storage>) -> Result<(), Unhealthy> {
             Err(_) => round_trip(&deps).await,
         }
     };
-    tokio::time::timeout(STEP_TIMEOUT, attempts)
+    storage
+        .timer()
+        .timeout(STEP_TIMEOUT, attempts)
         .await
         .map_err(|_| timed_out(Code::PERSISTENCE, "cannot write and read back a test message"))?
 }

@@ -22,6 +22,7 @@
 //! | [`groups`], [`inventory`] | consumer groups, sessions and queues, for administration |
 //! | [`idle`] | when cached state can leave memory |
 //! | `object_class` | the write-ahead log on object storage, and the calls about it |
+//! | [`slow_store`] | timeouts that wait for a slow object store |
 //! | `membership` | the running brokers, for [`rpc`] |
 //! | `policies`, [`quota`] | the policies in effect on a topic; limits that topics share |
 //! | [`transaction`], [`replication`] | the state machines of transactions and of replicated subscriptions |
@@ -69,6 +70,7 @@ pub mod session;
 #[cfg(any(test, feature = "test-util"))]
 pub mod simulated_cluster;
 mod size_limits;
+pub mod slow_store;
 pub mod state_table;
 mod storage;
 pub mod table;
@@ -91,7 +93,7 @@ pub use deps::{Deps, IsDiskFull, LowestEntryLimit, Plugins};
 pub use error::TopicError;
 pub use escaped_names::escaped_topic;
 pub use geminga_broker_rpc as rpc;
-pub use geminga_broker_wal::Stats as WalStats;
+pub use geminga_broker_wal::{Slowness, Stats as WalStats};
 pub use health::Unhealthy;
 pub use message_estimate::MessageEstimate;
 pub use policies::{Exceeded, schema_compatibility};

@@ -2,10 +2,11 @@
 
 use crate::config::Config;
 use crate::deps::Deps;
+use crate::slow_store::EXTENDED_MAX;
 use futures::future::BoxFuture;
 use geminga_bookie_client::registry::rollback_detection;
 use geminga_broker_cluster::{Directory, Peer};
-use geminga_broker_rpc::{Call, Kind, Rpc};
+use geminga_broker_rpc::{Call, CallError, Kind, Rpc};
 use geminga_broker_wal::{self as wal, Host, Peers, Router};
 use geminga_common::ids::{LedgerId, WalId};
 use geminga_common::metadata::MetaError;
@@ -14,8 +15,11 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A writer that has not flushed by then is fenced.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A writer that does not answer for this long during a drain is fenced. The flush itself may take much longer.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
+/// A [`Drain`] of this log asks whether the broker's object store is slow. Release 0.3 answers that it is not.
+const NO_LOG: u64 = 0;
 
 /// Asks the writer of a log to end and flush these ledgers. The answer says whether it has.
 #[derive(Serialize, Deserialize)]
@@ -26,6 +30,11 @@ struct Drain {
 
 impl Call for Drain {
     const KIND: Kind = Kind::WalDrain;
+}
+
+/// Asks another broker whether the store of its write-ahead log is slow, but makes progress.
+pub(crate) async fn ask_is_slow(rpc: &Rpc, address: &str, timeout: Duration) -> Result<bool, CallError> {
+    rpc.ask(address, &Drain { wal: NO_LOG, ledgers: Vec::new() }, timeout).await
 }
 
 fn writer_name(broker: &str, process: u64) -> String {
@@ -51,7 +60,17 @@ impl Peers for Brokers {
         Box::pin(async move {
             let Some(peer) = self.find(writer) else { return false };
             let request = Drain { wal: wal.0, ledgers: ledgers.iter().map(|it| it.0).collect() };
-            self.1.ask(&peer.link, &request, DRAIN_TIMEOUT).await == Ok(true)
+            let silence = async {
+                tokio::time::sleep(QUESTION_INTERVAL).await;
+                while ask_is_slow(&self.1, &peer.link, SILENCE_MAX).await.is_ok() {
+                    tokio::time::sleep(QUESTION_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                answer = self.1.ask(&peer.link, &request, EXTENDED_MAX) => answer == Ok(true),
+                () = silence => false,
+            }
         })
     }
 }
@@ -90,7 +109,8 @@ pub(crate) async fn start(
     }));
     rpc.serve_calls(&router, |router, Drain { wal, ledgers }, call| async move {
         let ledgers: Vec<_> = ledgers.into_iter().map(LedgerId).collect();
-        Some(call.format.encode(&router.drain(WalId(wal), &ledgers).await, &[]))
+        let answer = if wal == NO_LOG { router.is_slow() } else { router.drain(WalId(wal), &ledgers).await };
+        Some(call.format.encode(&answer, &[]))
     });
     Ok(router)
 }

@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::deps::Deps;
 use crate::level::LevelWatch;
+use crate::slow_store::StorageTimer;
 use geminga_broker_cluster::ownership::{GatedStore, Grant};
 use geminga_broker_storage::cursor;
 use geminga_broker_storage::managed_ledger::{self as ml, CacheBudget, side::SideWriters};
@@ -42,6 +43,10 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
+    pub(crate) fn timer(&self) -> StorageTimer {
+        StorageTimer(self.ledgers.clone())
+    }
+
     pub(crate) fn new(
         config: &Config,
         deps: &Deps,

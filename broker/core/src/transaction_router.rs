@@ -1,6 +1,7 @@
 //! Delivers the requests of transactions to the topic's task, on this broker or on the topic's owner.
 
 use crate::error::TopicError;
+use crate::slow_store::{self, EXTENDED_MAX};
 use crate::topic::{Bounds, TopicHandle};
 use crate::topics::Topics;
 use crate::transaction::{Answer, BufferRequest, Request, Response, TransactionError, Transport};
@@ -54,7 +55,11 @@ impl TransactionRouter {
     }
 
     async fn forward(&self, owner: &Member, request: &Forwarded) -> Answer {
-        let answer = async { self.rpc.ask(&self.rpc.address_of(&owner.id)?, request, LINK_TIMEOUT).await };
+        let answer = async {
+            let address = self.rpc.address_of(&owner.id)?;
+            let call = self.rpc.ask(&address, request, EXTENDED_MAX);
+            slow_store::forwarded(&self.rpc, &address, LINK_TIMEOUT, call).await
+        };
         answer.await.map_err(|error| unavailable(format!("cannot reach broker {}: {error}", owner.id)))?
     }
 }

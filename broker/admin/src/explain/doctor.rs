@@ -4,13 +4,13 @@
 
 use super::facts::finding;
 use super::topic_checks::{self, Explain};
+use super::write_ahead_log;
 use crate::bookie_status::BookieStatus;
 use crate::human::{count, size};
 use crate::response::RestResult;
 use crate::state::Rest;
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::WalStats;
 use geminga_broker_storage::repair::RepairStats;
 use geminga_common::metadata::StoreSize;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
@@ -24,8 +24,6 @@ pub(crate) const TIMEOUT: Duration = Duration::from_millis(4500);
 pub(crate) const BROKER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for the checks on one broker.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(3500);
-/// A write-ahead log has stalled if it has acknowledged nothing for this long.
-const WAL_STALL: Duration = Duration::from_secs(6);
 const SCAN_POLL: Duration = Duration::from_millis(50);
 
 fn list_bookies() -> Option<String> {
@@ -40,9 +38,11 @@ pub(crate) async fn this_broker(rest: &Rest, explain: Explain) -> Diagnosis {
         let Some(tier) = rest.backend.0.tier() else { return Ok(()) };
         tier.probe().await
     };
+    let is_store_slow = || rest.backend.0.cluster().wal_stats().is_some_and(|stats| stats.slowness.is_some());
+    let is_health_slow = || rest.backend.0.default_class() == StorageClass::Object && is_store_slow();
     let (health, store, silent, topics) = tokio::join!(
-        failure(deadline, rest.backend.health()),
-        failure(deadline, object_store),
+        failure(deadline, is_health_slow, rest.backend.health()),
+        failure(deadline, is_store_slow, object_store),
         rest.backend.0.cluster().silent_bookies(CHECK_TIMEOUT),
         topic_checks::check(rest, explain, &name, deadline)
     );
@@ -59,7 +59,8 @@ pub(crate) async fn this_broker(rest: &Rest, explain: Explain) -> Diagnosis {
         let command = list_bookies().filter(|_| rest.backend.0.default_class() == StorageClass::Bookkeeper);
         findings.push(finding("broker_unhealthy", Critical, text, command));
     }
-    findings.extend(rest.backend.0.cluster().wal_stats().and_then(|stats| write_ahead_log(&name, &stats)));
+    findings
+        .extend(rest.backend.0.cluster().wal_stats().and_then(|stats| write_ahead_log::check(&name, &stats)));
     if let Some(degraded) = rest.backend.0.cluster().placement().and_then(|placement| placement.degraded) {
         let text = format!("Broker {name} last placed a ledger on only {degraded}.");
         findings.push(finding("placement_degraded", Warning, text, list_bookies()));
@@ -80,30 +81,17 @@ pub(crate) async fn this_broker(rest: &Rest, explain: Explain) -> Diagnosis {
     Diagnosis { findings }
 }
 
-/// Why a check did not succeed by the deadline.
+/// Why a check did not succeed by the deadline. If it `may_be_slow`, only an error counts.
 async fn failure(
     deadline: Instant,
+    may_be_slow: impl Fn() -> bool,
     check: impl Future<Output = Result<(), impl ToString>>,
 ) -> Option<String> {
     match timeout_at(deadline, check).await {
         Ok(result) => result.err().map(|error| error.to_string()),
+        Err(_) if may_be_slow() => None,
         Err(_) => Some(format!("no answer within {} s", CHECK_TIMEOUT.as_secs_f32())),
     }
-}
-
-fn write_ahead_log(broker: &str, stats: &WalStats) -> Option<Finding> {
-    let cause = stats.failure.as_ref().map(|it| format!(": {it}")).unwrap_or_default();
-    if stats.waiting >= WAL_STALL {
-        let text = format!(
-            "The write-ahead log of broker {broker} has stored nothing for {} s{cause}.",
-            stats.waiting.as_secs()
-        );
-        return Some(finding("wal_stalled", Critical, text, None));
-    }
-    // Object stores fail single requests routinely.
-    let text =
-        format!("The write-ahead log of broker {broker} has repeated a request in the last minute{cause}.");
-    stats.failure.is_some().then(|| finding("wal_retries", Info, text, None))
 }
 
 fn repair(stats: &RepairStats) -> Option<Finding> {

@@ -4,6 +4,8 @@ use crate::api::ApiError;
 use crate::backend::{Backend, make_exact};
 use crate::concurrent::join_all;
 use crate::human;
+use geminga_bookie_client::ledgers::StorageClass;
+use geminga_broker_core::WalStats;
 use geminga_broker_core::topic::AdminRequest;
 use geminga_broker_core::topic::snapshot::{RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use geminga_common::names::{SubscriptionName, TopicName};
@@ -26,8 +28,8 @@ pub(super) struct Facts {
     pub(super) rules: RulesSnapshot,
     pub(super) now_ms: u64,
     pub(super) is_storage_stalled: bool,
-    /// Why a request of the broker's write-ahead log has failed recently.
-    pub(super) wal_failure: Option<String>,
+    /// The state of the broker's write-ahead log, if the topic has the storage class `object`.
+    pub(super) wal: Option<WalStats>,
     /// The time of each subscription's oldest unacknowledged entry, if it could be read.
     oldest_ms: BTreeMap<SubscriptionName, u64>,
 }
@@ -44,12 +46,13 @@ impl Facts {
     ) -> Result<Self, ApiError> {
         let mut topic = backend.snapshot_of(name).await?;
         make_exact(backend, name, &mut topic).await;
+        let rules: RulesSnapshot = backend.request(name, None, AdminRequest::Rules).await?;
         let mut facts = Self {
             name: name.clone(),
-            rules: backend.request(name, None, AdminRequest::Rules).await?,
             now_ms: backend.0.clock().wall_ms(),
             is_storage_stalled: is_stalled(backend, name, &topic).await?,
-            wal_failure: backend.0.cluster().wal_stats().and_then(|it| it.failure),
+            wal: backend.0.cluster().wal_stats().filter(|_| rules.storage_class == StorageClass::Object),
+            rules,
             topic,
             oldest_ms: BTreeMap::new(),
         };

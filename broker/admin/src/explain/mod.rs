@@ -7,6 +7,7 @@
 //! | `groups` | the consumer groups of a topic |
 //! | `inventory` | AMQP queues and MQTT sessions |
 //! | `links` | the broken links between nodes |
+//! | `write_ahead_log` | a slow or failed object store |
 //! | `doctor`, `topic_checks` | the checks of the cluster, and of a broker's topics |
 //!
 //! `docs/operations/troubleshooting.md` lists the causes. Their names are part of the REST API.
@@ -22,6 +23,7 @@ pub(crate) mod scrub;
 mod storage;
 mod subscription;
 mod topic_checks;
+mod write_ahead_log;
 
 use crate::api::ApiError;
 use crate::backend::Backend;

@@ -1,6 +1,7 @@
 //! Why producers are refused or slow.
 
 use super::facts::{Facts, STALL_TIME, finding};
+use super::write_ahead_log;
 use crate::human::{count, duration, size};
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_core::quota::RateScope;
@@ -12,7 +13,8 @@ use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 const FAILURE_SHOWN_MS: u64 = 60_000;
 
 pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
-    let causes = [refused(facts), storage_fails(facts), throttled(facts), excluded(facts)];
+    let causes =
+        [refused(facts), storage_fails(facts), store_is_slow(facts), throttled(facts), excluded(facts)];
     let mut findings: Vec<_> = causes.into_iter().flatten().collect();
     if findings.is_empty() {
         let publishing = &facts.topic.publishing;
@@ -66,18 +68,22 @@ fn refused(facts: &Facts) -> Option<Finding> {
 
 fn storage_fails(facts: &Facts) -> Option<Finding> {
     let ledger = &facts.topic.ledger;
+    let wal = facts.wal.as_ref();
     let failed_ms = ledger.last_ledger_creation_failure_ms;
     let reason = if failed_ms > ledger.last_ledger_created_ms
         && facts.now_ms.saturating_sub(failed_ms) < FAILURE_SHOWN_MS
     {
         format!("creating a ledger failed {} ago", facts.since(failed_ms))
-    } else if facts.is_storage_stalled {
+    } else if facts.is_storage_stalled && wal.is_none_or(|stats| stats.slowness.is_none()) {
         let writes = count(ledger.pending_appends as u64, "waiting write");
         format!("it has confirmed nothing for {} s, with {writes}", STALL_TIME.as_secs())
+    } else if let Some(stats) = wal.filter(|stats| write_ahead_log::is_stalled(stats)) {
+        // A protocol may wait for its own state, before the topic sees a message.
+        format!("the write-ahead log has stored nothing for {} s", stats.waiting.as_secs())
     } else {
         return None;
     };
-    let cause = match (facts.rules.storage_class, &facts.wal_failure) {
+    let cause = match (facts.rules.storage_class, wal.and_then(|stats| stats.failure.as_ref())) {
         (StorageClass::Bookkeeper, _) => "Bookies or the metadata store are down, full or slow".to_owned(),
         (StorageClass::Object, None) => "The object store or the metadata store is down or slow".to_owned(),
         (StorageClass::Object, Some(failure)) => {
@@ -86,6 +92,12 @@ fn storage_fails(facts: &Facts) -> Option<Finding> {
     };
     let text = format!("Producers wait for storage: {reason}. {cause}.");
     Some(finding("storage_stalled", Critical, text, Some("geminga admin doctor".to_owned())))
+}
+
+fn store_is_slow(facts: &Facts) -> Option<Finding> {
+    let reason = write_ahead_log::describe(facts.wal.as_ref()?.slowness?);
+    let text = format!("Each receipt waits for the object store, which is slow: {reason}.");
+    Some(finding("object_store_slow", Warning, text, None))
 }
 
 fn throttled(facts: &Facts) -> Option<Finding> {

@@ -13,6 +13,7 @@ use crate::response::{RestError, RestResult, Retry};
 use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use geminga_broker_cluster::ownership::Member;
+use geminga_broker_core::slow_store::{self, EXTENDED_MAX};
 use geminga_broker_core::{Core, Session};
 use geminga_broker_rpc::{CallError, retry};
 use geminga_common::error::Code;
@@ -117,8 +118,9 @@ impl Forwarder {
     ) -> Result<(Response<Bytes>, Retry), CallError> {
         if let Some(peer) = self.core.peers().get(&owner.id) {
             let (caller, head) = (Some(session.to_caller()), envelope::RequestHead::of(call));
-            let response =
-                self.core.rpc().ask_with(&peer.link, caller, &head, &call.body, ANSWER_TIMEOUT).await?;
+            let rpc = self.core.rpc();
+            let answer = rpc.ask_with(&peer.link, caller, &head, &call.body, EXTENDED_MAX);
+            let response = slow_store::forwarded(rpc, &peer.link, ANSWER_TIMEOUT, answer).await?;
             let malformed = || CallError::NoAnswer("its response is malformed".to_owned());
             return envelope::decode_response(response).ok_or_else(malformed);
         }

@@ -346,19 +346,19 @@ impl Ownership {
         self.inner.held.lock().keys().cloned().collect()
     }
 
+    /// Whether the bundle's owner key names this grant. `None` if it cannot be read.
+    pub async fn is_recorded(&self, grant: &Grant) -> Option<bool> {
+        let record = self.inner.metadata.get(&self.inner.keys.owner(&grant.bundle)).await.ok()?;
+        let owner = record.and_then(|record| Owner::decode(&record.value).ok());
+        Some(owner.is_some_and(|owner| owner.acquisition_id == grant.acquisition_id))
+    }
+
     /// Reads the bundle's owner key, and releases the bundle if this broker no longer owns it. Call this
     /// after a transaction has failed on its ownership conditions (`Grant::guard`).
     pub async fn verify(&self, bundle: &Bundle) {
         let Some(grant) = self.inner.held.lock().get(bundle).cloned() else { return };
-        let read = self.inner.metadata.get(&self.inner.keys.owner(bundle)).await;
-        let ours = match read {
-            Ok(Some(record)) => {
-                Owner::decode(&record.value).is_ok_and(|owner| owner.acquisition_id == grant.acquisition_id)
-            }
-            Ok(None) => false,
-            // A failed read does not show that ownership was lost, so keep serving.
-            Err(_) => return,
-        };
+        // A failed read does not show that ownership was lost, so keep serving.
+        let Some(ours) = self.is_recorded(&grant).await else { return };
         if !ours {
             self.release(&grant).await;
         }

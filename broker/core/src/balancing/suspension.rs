@@ -8,11 +8,12 @@ use geminga_broker_cluster::placement::BundleError;
 use geminga_common::names::Bundle;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// The time allowed for closing the topics, and again for the cursor log. The next owner recovers the ledgers
 /// that are still open after it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same on a slow object store. Both steps must end within the minute that a request to move a bundle has.
+const SLOW_CLOSE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A bundle that this broker has stopped serving. Requests for its topics wait until the value is consumed.
 pub(super) struct Suspension {
@@ -33,7 +34,12 @@ impl Suspension {
         // A topic that is still loading checks its ownership before it serves, so this list is complete.
         let handles = topics.loaded_in(bundle);
         let mut suspended = pin!(join_all(handles.iter().map(|handle| handle.suspend())));
-        let clients = match timeout(CLOSE_TIMEOUT, &mut suspended).await {
+        let timer = topics.storage.timer();
+        let clients = match timer
+            .clone()
+            .timeout_up_to(CLOSE_TIMEOUT, SLOW_CLOSE_TIMEOUT, &mut suspended)
+            .await
+        {
             Ok(clients) => clients,
             Err(_) => {
                 tracing::warn!(%bundle, "topics took too long to close; their next owner recovers their ledgers");
@@ -41,7 +47,8 @@ impl Suspension {
                 suspended.await
             }
         };
-        let cursor_log_stopped = timeout(CLOSE_TIMEOUT, topics.cursor_logs.close(bundle)).await.is_ok();
+        let close = topics.cursor_logs.close(bundle);
+        let cursor_log_stopped = timer.timeout_up_to(CLOSE_TIMEOUT, SLOW_CLOSE_TIMEOUT, close).await.is_ok();
         topics.load_meter.forget(bundle);
         Ok(Self { grant, cursor_log_stopped, clients, lock })
     }

@@ -125,6 +125,11 @@ impl Shard {
             && !context.draining.is_cancelled()
     }
 
+    /// Asks the metadata store. After `true`, no other owner has loaded the shard before the call.
+    pub async fn confirm_ownership(&self) -> bool {
+        self.topics.bundles.ownership.is_recorded(&self.grant).await == Some(true) && self.is_live()
+    }
+
     /// Whether the shard has ended because it was idle.
     #[must_use]
     pub fn is_released(&self) -> bool {

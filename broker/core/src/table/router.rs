@@ -5,6 +5,7 @@
 
 use super::id::{ShardId, Table};
 use crate::error::TopicError;
+use crate::slow_store::{self, EXTENDED_MAX};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_cluster::placement::Assigner;
@@ -73,7 +74,8 @@ impl Router {
 async fn forward(host: &dyn Host, owner: &str, id: &ShardId, request: &[u8]) -> Option<Bytes> {
     let assigner = host.assigner()?;
     let bytes = [LINK_PREFIX, &serde_json::to_vec(id).ok()?, b"\n", request].concat();
-    let answer =
-        assigner.link.call(&assigner.peers.get(owner)?.link, bytes.into(), LINK_TIMEOUT).await.ok()?;
+    let peer = assigner.peers.get(owner)?;
+    let call = assigner.link.call(&peer.link, bytes.into(), EXTENDED_MAX);
+    let answer = slow_store::forwarded(&assigner.link, &peer.link, LINK_TIMEOUT, call).await.ok()?;
     (!answer.is_empty()).then(|| answer.slice(1..))
 }

@@ -4,6 +4,7 @@ use crate::error::{Exception, ReplyCode};
 use crate::wire::{FRAME_MIN, Output};
 use amq_protocol::protocol::connection::{AMQPMethod, Blocked, Unblocked};
 use futures::FutureExt as _;
+use geminga_broker_core::slow_store::StorageTimer;
 use geminga_common::byte_meter::Metered;
 use geminga_common::tls::WriteHalf;
 use std::pin::{Pin, pin};
@@ -33,17 +34,19 @@ pub(crate) struct Writer {
     /// Whether the client understands `connection.blocked`.
     pub(crate) announces_blocking: bool,
     socket: Metered<WriteHalf>,
+    timer: StorageTimer,
     ticks: Interval,
     sends_heartbeats: bool,
     needs_flush: bool,
 }
 
 impl Writer {
-    pub(crate) fn new(socket: Metered<WriteHalf>) -> Self {
+    pub(crate) fn new(socket: Metered<WriteHalf>, timer: StorageTimer) -> Self {
         Self {
             out: Output::new(FRAME_MIN),
             announces_blocking: false,
             socket,
+            timer,
             ticks: ticks(IDLE_INTERVAL),
             sends_heartbeats: false,
             needs_flush: false,
@@ -107,7 +110,7 @@ impl Writer {
         if let Some(result) = call.as_mut().now_or_never() {
             return result.map_err(Into::into);
         }
-        let result = timeout(CALL_TIMEOUT, self.write_during(call)).await;
+        let result = self.timer.clone().timeout(CALL_TIMEOUT, self.write_during(call)).await;
         result.map_err(|_| Exception::unavailable())?.map_err(Into::into)
     }
 

@@ -177,8 +177,8 @@ impl MqttServer {
         listed.identify("mqtt", &access.identity.principal().role());
 
         let applicant = Box::new(Applicant { connect, access, address });
-        let route =
-            timeout(ROUTE_TIMEOUT, self.route(&applicant, wire)).await.map_err(|_| Reason::Unavailable)??;
+        let route = core.storage_timer().timeout(ROUTE_TIMEOUT, self.route(&applicant, wire));
+        let route = route.await.map_err(|_| Reason::Unavailable)??;
         Ok(Admitted { login, applicant, route, _quota: quota })
     }
 

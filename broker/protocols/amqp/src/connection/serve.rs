@@ -68,7 +68,7 @@ pub(crate) async fn serve(
     let (is_tls, (read_half, write_half)) = (matches!(stream, Stream::Tls(_)), stream.into_split());
     let meter = &permit.connection().meter;
     let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX);
-    let mut writer = Writer::new(meter.clone().wrap(write_half));
+    let mut writer = Writer::new(meter.clone().wrap(write_half), core.storage_timer());
     let mut method = (0, 0);
     let served: BoxFuture<'_, Result<(), Exception>> = Box::pin(async {
         let handshake = timeout(

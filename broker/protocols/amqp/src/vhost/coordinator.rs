@@ -202,7 +202,8 @@ impl Task {
             }
         }
         self.remove_absent();
-        if !(self.changes.is_empty() && renewed.is_empty() && answers.is_empty()) {
+        let has_requests = !self.changes.is_empty() || !answers.is_empty();
+        if has_requests || (!renewed.is_empty() && !self.renews_without_write().await) {
             self.shard
                 .write(self.changes.iter().map(Change::encode).chain([(FENCE_KEY, None)]).collect())
                 .await?;
@@ -218,6 +219,12 @@ impl Task {
         self.answers.extend(answers.into_iter().map(|(sender, result)| (self.version, sender, result)));
         self.settle();
         Ok(())
+    }
+
+    /// A write to a slow object store can take longer than a lease, so the metadata store then proves the ownership. A
+    /// later owner loads the shard after that read, and waits for one lease.
+    async fn renews_without_write(&self) -> bool {
+        self.core.storage_timer().is_store_slow() && self.shard.confirm_ownership().await
     }
 
     fn change(&mut self, change: Change) {

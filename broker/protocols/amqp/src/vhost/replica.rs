@@ -34,11 +34,10 @@ impl Replica {
         Self { shared, channel, window: Window::new(REQUESTS_MAX) }
     }
 
-    /// The lease is renewed on demand, so an idle virtual host writes nothing.
-    fn leased(&self) -> Option<RwLockReadGuard<'_, State>> {
-        let with_time = |left| {
-            Some(self.shared.state.read()).filter(|it| it.lease_until > self.shared.clock.mono() + left)
-        };
+    /// The topology, if it has every change that was confirmed before `at`. The lease is renewed on demand, so an idle
+    /// virtual host writes nothing.
+    fn leased(&self, at: Mono) -> Option<RwLockReadGuard<'_, State>> {
+        let with_time = |left| Some(self.shared.state.read()).filter(|it| it.lease_until > at + left);
         with_time(LEASE / 2).or_else(|| {
             self.channel.with(Follower::renew);
             with_time(Mono::ZERO)
@@ -50,9 +49,11 @@ impl Replica {
         &self,
         read: impl FnOnce(&Topology) -> Result<T, Exception>,
     ) -> Result<T, Exception> {
+        // On slow storage a lease may have expired when it arrives, but it still covers the calls that waited for it.
+        let called_at = self.shared.clock.mono();
         loop {
             let got_lease = self.shared.got_lease.notified();
-            if let Some(state) = self.leased() {
+            if let Some(state) = self.leased(called_at) {
                 return read(&state.topology);
             }
             tokio::select! {
@@ -71,7 +72,7 @@ impl Replica {
     pub(crate) async fn request(&self, request: Request) -> Result<(), Exception> {
         // A declaration of the closed connection may still be on its way.
         if !matches!(request, Request::CloseConnection(_))
-            && let Some(state) = self.leased().filter(|state| state.is_settled)
+            && let Some(state) = self.leased(self.shared.clock.mono()).filter(|state| state.is_settled)
             && plan(&state.topology, &request)?.is_empty()
         {
             return Ok(());

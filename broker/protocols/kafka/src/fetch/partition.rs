@@ -81,7 +81,7 @@ impl Partition {
     pub(super) async fn read(&mut self, cx: &Context, bytes_max: usize) -> Result<Batches, ResponseError> {
         let query = LogQuery { bytes_max, ..self.query };
         let reader = self.live_reader().ok_or(ResponseError::NotLeaderOrFollower)?;
-        let read = tokio::time::timeout(READ_TIMEOUT, reader.read(cx, query)).await;
+        let read = cx.shared.core.storage_timer().timeout(READ_TIMEOUT, reader.read(cx, query)).await;
         read.map_err(|_| ResponseError::KafkaStorageError)?
     }
 

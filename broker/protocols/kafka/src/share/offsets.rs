@@ -113,7 +113,7 @@ pub(crate) async fn call(
             .await
     };
     let Answer { progress, error_code } =
-        tokio::time::timeout(TIMEOUT, ask).await.ok().flatten().ok_or(UNAVAILABLE)?;
+        core.storage_timer().timeout(TIMEOUT, ask).await.ok().flatten().ok_or(UNAVAILABLE)?;
     ResponseError::try_from_code(error_code as i16).map_or(Ok(progress), Err)
 }
 

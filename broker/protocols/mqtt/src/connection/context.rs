@@ -69,7 +69,8 @@ impl Applicant {
 async fn end_earlier_connection(shard: &Coordinator, client_id: &str, role: &str) {
     if let Some(old) = shard.with(|state| state.sessions.named(client_id)?.replaced_by(role)) {
         let _first_request_stays = old.is_replaced.set(());
-        let _otherwise_cut_off = tokio::time::timeout(FINISH_TIMEOUT, old.closed.wait()).await;
+        let _otherwise_cut_off =
+            shard.deps.core.storage_timer().timeout(FINISH_TIMEOUT, old.closed.wait()).await;
     }
 }
 

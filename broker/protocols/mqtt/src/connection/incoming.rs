@@ -60,7 +60,7 @@ pub(super) async fn run(
             _ = cx.handle.signal.is_replaced.wait() => Err(Reason::TakenOver),
         };
         if let Err(Reason::Closed | Reason::TakenOver) = next {
-            Box::pin(finish(confirms)).await;
+            Box::pin(finish(cx, confirms)).await;
         }
         let (first, mut flows) = (next?, Vec::new());
         let request = decode_batch(first, reader, &mut decoder, cx.shard.deps.now_ms(), &mut flows);
@@ -81,8 +81,9 @@ pub(super) async fn run(
 }
 
 /// Waits for the client's messages, which its will and its next connection must follow.
-async fn finish(confirms: &Confirms) {
-    let _ends_either_way = timeout(FINISH_TIMEOUT, barrier(confirms)).await;
+async fn finish(cx: &Context, confirms: &Confirms) {
+    let _ends_either_way =
+        cx.shard.deps.core.storage_timer().timeout(FINISH_TIMEOUT, barrier(confirms)).await;
 }
 
 /// Decodes the packets that have arrived, up to the first request or error.
@@ -278,7 +279,7 @@ async fn handle_request(cx: &Context, request: Request, confirms: &Confirms) -> 
         Request::Disconnect { keeps_will, expiry_secs } => {
             let expiry_secs = expiry_secs.unwrap_or(cx.connect.expiry_secs);
             Reason::ProtocolError.unless(expiry_secs == 0 || cx.connect.expiry_secs > 0)?;
-            finish(confirms).await;
+            finish(cx, confirms).await;
             cx.report_end(Reason::Success);
             return cx.shard.with(|state| {
                 state.sessions.attached(&cx.handle)?.expiry_secs = expiry_secs;

@@ -15,7 +15,6 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -79,7 +78,8 @@ impl Memberships {
     pub(super) async fn join(&self, subscription: &Subscription) -> Result<(), Reason> {
         let (reply, joined) = oneshot::channel();
         let link = self.link(subscription, Some(reply));
-        timeout(JOIN_TIMEOUT, joined).await.ok().and_then(Result::ok).ok_or(Reason::Unavailable)??;
+        let joined = self.shards.deps.core.storage_timer().timeout(JOIN_TIMEOUT, joined).await;
+        joined.ok().and_then(Result::ok).ok_or(Reason::Unavailable)??;
         self.links.lock().insert(subscription.filter.clone(), link);
         Ok(())
     }

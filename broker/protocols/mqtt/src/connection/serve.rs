@@ -10,7 +10,6 @@ use crate::wire::{Output, Wire};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// How long a client waits for the log and its session's rows before it is refused.
@@ -61,7 +60,8 @@ async fn attach(
 ) -> Option<Box<Context>> {
     let attempt = Attempt::new(&applicant.connect, &applicant.access.namespace, &applicant.address);
     let attach = Context::attach(shards, shard, *applicant, output.clone());
-    let attached = timeout(ATTACH_TIMEOUT, ended.run_until_cancelled(attach)).await;
+    let attached =
+        shards.deps.core.storage_timer().timeout(ATTACH_TIMEOUT, ended.run_until_cancelled(attach)).await;
     let attached = attached.ok().flatten().unwrap_or(Err(Reason::Unavailable));
     attached.inspect_err(|reason| shards.deps.refuse(&attempt, output, *reason)).ok()
 }

@@ -13,7 +13,7 @@ use geminga_broker_catalog::Policies;
 use geminga_common::metadata::cluster_level::Level;
 use rmqtt_codec::v5::RetainHandling;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 /// Shorter than the time for which the log keeps messages without a hold.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(25);
@@ -79,11 +79,18 @@ pub(super) async fn subscribe(
             if unshared.is_empty() { None } else { Some(cx.shard.follow(&cx.log).await?) },
         ))
     };
-    let (ends, _following) = timeout(PREPARE_TIMEOUT, prepare).await.map_err(|_| Reason::Unavailable)??;
+    let started = Instant::now();
+    let prepared = cx.shard.deps.core.storage_timer().timeout(PREPARE_TIMEOUT, prepare).await;
+    let (mut starts, _following) = prepared.map_err(|_| Reason::Unavailable)??;
+    if started.elapsed() > PREPARE_TIMEOUT {
+        // Storage was so slow that the log may have dropped those messages before the shard held them.
+        let again = cx.shard.deps.core.storage_timer().timeout(PREPARE_TIMEOUT, ends(&cx.log, &unshared));
+        starts = again.await.map_err(|_| Reason::Unavailable)??;
+    }
     let _sending = cx.send_lock.lock().await;
     let mut reasons = Vec::new();
     for filter in filters {
-        reasons.push(match add(cx, filter, subscription_id, &ends).await {
+        reasons.push(match add(cx, filter, subscription_id, &starts).await {
             Ok(reason)
             | Err(reason @ (Reason::InvalidFilter | Reason::NotAuthorized | Reason::QuotaExceeded)) => reason,
             Err(reason) => return Err(reason),

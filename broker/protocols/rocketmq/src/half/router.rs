@@ -23,7 +23,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Coordinators and streams end after this long without a request.
@@ -65,7 +65,11 @@ impl HalfMessages {
         Box::pin(async move {
             let topic = names::in_namespace(namespace, HALF_MESSAGE_TOPIC)?;
             let attempts = retry(is_temporary, || self.attempt(&topic, &request));
-            timeout(CALL_TIMEOUT, attempts).await.map_err(|_| TopicError::NotReady)?
+            self.core
+                .storage_timer()
+                .timeout(CALL_TIMEOUT, attempts)
+                .await
+                .map_err(|_| TopicError::NotReady)?
         })
     }
 
@@ -136,7 +140,8 @@ impl HalfMessages {
     async fn answer(self: &Arc<Self>, request: Request) -> Option<Response> {
         let topic =
             names::in_namespace(&NamespaceName::parse(&request.namespace).ok()?, HALF_MESSAGE_TOPIC).ok()?;
-        let result = timeout(CALL_TIMEOUT, self.handle(&topic, &request)).await.ok()?;
+        let result =
+            self.core.storage_timer().timeout(CALL_TIMEOUT, self.handle(&topic, &request)).await.ok()?;
         let response = result.unwrap_or_else(|error| Response { error: Some(error), ..Response::default() });
         Some(Response { call: request.call, ..response })
     }

@@ -13,7 +13,6 @@ use geminga_common::tasks::OnFailure;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
 
 /// How long the first attachment of a client is tried. It covers a hand-over and the detection of a killed
 /// broker.
@@ -82,13 +81,13 @@ impl Gateway {
         self.session.cached_partitions(topic, true).await.map_err(|error| Failure::of(topic, error))
     }
 
-    /// Attaches a consumer, and retries temporary failures until `deadline`. With `waits_for_holder`
+    /// Attaches a consumer, and retries temporary failures for `limit`. With `waits_for_holder`
     /// it also retries while another client holds the name, which may be this client's previous channel.
     pub(super) async fn attach(
         &self,
         topic: &TopicName,
         role: &Role,
-        deadline: Instant,
+        limit: Duration,
         waits_for_holder: bool,
     ) -> Result<Attachment, Failure> {
         let mut last = Failure::not_ready_in_time(topic);
@@ -96,7 +95,8 @@ impl Gateway {
             last = failure.clone();
             failure.is_temporary || (waits_for_holder && failure.is_conflict())
         };
-        timeout_at(deadline, retry(is_retried, || self.attach_once(topic, role))).await.unwrap_or(Err(last))
+        let attempts = retry(is_retried, || self.attach_once(topic, role));
+        self.core.storage_timer().timeout(limit, attempts).await.unwrap_or(Err(last))
     }
 
     async fn attach_once(&self, topic: &TopicName, role: &Role) -> Result<Attachment, Failure> {

@@ -19,7 +19,7 @@ use prost::Message as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// The size at which a batch is full, as in the Java client.
 const BATCH_BYTES_MAX: usize = 128 << 10;
@@ -96,7 +96,8 @@ impl Sender {
     pub(super) async fn attach(&self, waits_for_name: bool) -> Result<Option<u64>, Failure> {
         let (reply, attached) = oneshot::channel();
         self.channel.with(|producer, _| producer.first = Some((reply, waits_for_name)));
-        let result = timeout(ATTACH_TIMEOUT, attached).await.ok().and_then(Result::ok);
+        let result =
+            self.core.storage_timer().timeout(ATTACH_TIMEOUT, attached).await.ok().and_then(Result::ok);
         result.unwrap_or_else(|| self.channel.with(|producer, _| producer.attached.clone()))
     }
 

@@ -16,7 +16,7 @@ use geminga_common::names::TopicName;
 use std::iter::Peekable;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// The most partitions of one consumer. Each needs a channel with its buffers.
@@ -52,8 +52,8 @@ struct Follower {
 
 impl Follower {
     async fn attach(&mut self, limit: Duration, waits_for_holder: bool) -> Result<(), Failure> {
-        let (role, deadline) = (Role::Consumer(self.options.clone()), Instant::now() + limit);
-        let attachment = self.gateway.attach(&self.topic, &role, deadline, waits_for_holder).await?;
+        let role = Role::Consumer(self.options.clone());
+        let attachment = self.gateway.attach(&self.topic, &role, limit, waits_for_holder).await?;
         // A non-durable subscription ends with its channel, so remember its position for the next one.
         self.options.start = attachment.start.map_or(self.options.start, Start::At);
         (self.attachment, self.is_announced) = (Some(attachment), false);
