@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
-from e2e.tiering.s3 import BUCKET, KEYS, S3, Proxy
+from e2e.tiering.s3 import BUCKET, KEYS, S3, Link, Proxy
 
 PUT_DELAY_S = 0.1
 
@@ -24,6 +24,17 @@ class Store(NamedTuple):
     def url(self) -> str:
         """For `harness.object_class`."""
         return f"http://127.0.0.1:{self.proxy.port}/{BUCKET}"
+
+    @contextmanager
+    def slowed(self, delay_s: float, megabytes_per_s: float = 1000) -> Iterator[Link]:
+        """Delays every request, and limits the bandwidth of uploads."""
+        self.proxy.link = Link(megabytes_per_s * 1e6)
+        self.proxy.set(lambda *_: ("late", delay_s))
+        try:
+            yield self.proxy.link
+        finally:
+            self.proxy.link = None
+            self.proxy.set(slow_puts)
 
 
 @contextmanager

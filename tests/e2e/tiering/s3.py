@@ -151,6 +151,38 @@ def kind(method, path):
     return {"PUT": "put", "HEAD": "size", "GET": "range", "DELETE": "remove"}.get(method, "other")
 
 
+class Link:
+    """An uplink with a bandwidth, which concurrent requests share equally."""
+
+    PIECE_BYTES = 64 << 10
+
+    def __init__(self, bytes_per_s: float) -> None:
+        self.bytes_per_s, self.lock, self.free_at = bytes_per_s, threading.Lock(), 0.0
+        self.carried = 0
+        # The most bytes that any request has sent for each object or part.
+        self.longest: dict[str, int] = {}
+
+    @property
+    def repeated(self) -> int:
+        with self.lock:
+            return self.carried - sum(self.longest.values())
+
+    def read(self, request, length: int) -> bytes:
+        """Reads a request's body, which is shorter than `length` if its sender gives up."""
+        url, body = urllib.parse.urlsplit(request.path), bytearray()
+        name = f"{url.path} {urllib.parse.parse_qs(url.query).get('partNumber')}"
+        while piece := request.rfile.read(min(self.PIECE_BYTES, length - len(body))):
+            body += piece
+            with self.lock:
+                # The credit of 20 ms makes up for threads that wake late.
+                self.free_at = max(self.free_at, time.monotonic() - 0.02) + len(piece) / self.bytes_per_s
+                wait = self.free_at - time.monotonic()
+                self.carried += len(piece)
+                self.longest[name] = max(self.longest.get(name, 0), len(body))
+            time.sleep(max(0, wait))
+        return bytes(body)
+
+
 class Proxy:
     """Stands between Geminga and the S3 server. `plan` answers what happens to a request, by its kind and its number of that kind
     since the plan was set: None, or one of
@@ -159,12 +191,13 @@ class Proxy:
       "503"               refused without being looked at                   "lost"     carried out, the connection ends unanswered
       "truncate"          carried out, half of the answer's body comes      "slow"     the answer comes in trickles
       ("late", seconds)   it arrives so much later                          "unconditional"  it arrives without If-None-Match
-    With `tls`, a context of Python's ssl, it speaks https to Geminga.
+    With `tls`, a context of Python's ssl, it speaks https to Geminga. If `link` is set, request bodies pass it.
     """
 
     def __init__(self, upstream_port, tls=None):
         self.upstream, self.kill, self.plan = upstream_port, None, lambda kind, number: None
         self.lock, self.counts, self.seen, self.hit = threading.Lock(), {}, [], 0
+        self.link: Link | None = None
         proxy = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -201,7 +234,11 @@ class Proxy:
             self.plan, self.counts, self.seen, self.hit = plan or (lambda kind, number: None), {}, [], 0
 
     def handle(self, request):
-        body = request.rfile.read(int(request.headers.get("content-length", 0)))
+        length = int(request.headers.get("content-length", 0))
+        body = self.link.read(request, length) if self.link else request.rfile.read(length)
+        if len(body) < length:
+            request.close_connection = True
+            return
         what = kind(request.command, request.path)
         with self.lock:
             number = self.counts.get(what, 0)
