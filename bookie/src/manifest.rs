@@ -522,7 +522,7 @@ mod tests {
                 },
                 &[],
                 SegmentNumbers::default(),
-                (1, 0),
+                1,
             )
             .unwrap();
         drop(manifest);

@@ -526,7 +526,6 @@ async fn a_readmitted_ledger_takes_copies_durably_but_no_writer() {
 }
 
 /// The system's clock with a later date.
-#[derive(Debug)]
 struct LaterClock(Arc<dyn Clock>, Duration);
 
 impl Clock for LaterClock {
