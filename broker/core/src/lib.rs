@@ -21,7 +21,7 @@
 //! | [`bridge`] | published messages that one protocol passes to another |
 //! | [`groups`], [`inventory`] | consumer groups, sessions and queues, for administration |
 //! | [`idle`] | when cached state can leave memory |
-//! | `object_class` | the write-ahead log on object storage, and the calls about it |
+//! | `object_class`, `wal_calls` | the write-ahead log on object storage, and the calls about it |
 //! | [`slow_store`] | timeouts that wait for a slow object store |
 //! | `membership` | the running brokers, for [`rpc`] |
 //! | `policies`, [`quota`] | the policies in effect on a topic; limits that topics share |
@@ -84,6 +84,7 @@ pub mod transaction;
 mod transaction_router;
 pub mod unloaded_stats;
 pub mod usage;
+mod wal_calls;
 
 pub use self::core::Core;
 pub use cluster::Cluster;

@@ -3,39 +3,21 @@
 use crate::config::Config;
 use crate::deps::Deps;
 use crate::slow_store::EXTENDED_MAX;
+use crate::wal_calls::{Drain, NO_LOG, ask_is_slow};
 use futures::future::BoxFuture;
 use geminga_bookie_client::registry::rollback_detection;
 use geminga_broker_cluster::{Directory, Peer};
-use geminga_broker_rpc::{Call, CallError, Kind, Rpc};
+use geminga_broker_rpc::Rpc;
 use geminga_broker_wal::{self as wal, Host, Peers, Router};
 use geminga_common::ids::{LedgerId, WalId};
 use geminga_common::metadata::MetaError;
 use geminga_common::metadata::keys::Keys;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A writer that does not answer for this long during a drain is fenced. The flush itself may take much longer.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
-/// A [`Drain`] of this log asks whether the broker's object store is slow. Release 0.3 answers that it is not.
-const NO_LOG: u64 = 0;
-
-/// Asks the writer of a log to end and flush these ledgers. The answer says whether it has.
-#[derive(Serialize, Deserialize)]
-struct Drain {
-    wal: u64,
-    ledgers: Vec<u64>,
-}
-
-impl Call for Drain {
-    const KIND: Kind = Kind::WalDrain;
-}
-
-/// Asks another broker whether the store of its write-ahead log is slow, but makes progress.
-pub(crate) async fn ask_is_slow(rpc: &Rpc, address: &str, timeout: Duration) -> Result<bool, CallError> {
-    rpc.ask(address, &Drain { wal: NO_LOG, ledgers: Vec::new() }, timeout).await
-}
 
 fn writer_name(broker: &str, process: u64) -> String {
     format!("{broker} {process:016x}")

@@ -1,7 +1,7 @@
 //! Timeouts that wait for a slow object store. With the storage class `object`, any operation that loads a topic or
 //! writes may wait for several requests in a row, or behind the backlog of a full link.
 
-use crate::object_class::ask_is_slow;
+use crate::wal_calls::ask_is_slow;
 use geminga_broker_rpc::{CallError, Rpc};
 use geminga_broker_wal::Router;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::blob::BlobError;
 use crate::format::attributes::Attributes;
 use crate::state::{Change, Refused};
 use crate::verify::ObjectError;
-use crate::writer::{IndexedEntry, LedgerTotals, WriteError};
+use crate::writer::{Completed, IndexedEntry, LedgerTotals, WriteError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId};
@@ -45,17 +45,6 @@ pub trait Source: Send + Sync {
     fn completed(&self) -> Option<Completed> {
         None
     }
-}
-
-/// What is known about a ledger only at its end. It replaces the values in the [`Job`].
-#[derive(Clone, Debug)]
-pub struct Completed {
-    /// Entry count and length.
-    pub closed: LedgerTotals,
-    /// See [`Attributes::closed_ms`].
-    pub closed_ms: u64,
-    /// See [`Attributes::record`].
-    pub record: Bytes,
 }
 
 impl<S: Source + ?Sized> Source for &S {

@@ -9,13 +9,14 @@
 use crate::blob::{self, BlobError, BlobStore, Part, UploadId};
 use crate::config::Config;
 use crate::injected_bugs::{InjectedBug, active};
-pub use crate::job::{ChangeError, Completed, Job, OffloadError, Source, TopicRecord};
+pub use crate::job::{ChangeError, Job, OffloadError, Source, TopicRecord};
 use crate::key::{self, AttemptId};
 use crate::meters::Meters;
 use crate::multipart_builder::{LedgerLocation, MultipartBuilder};
 use crate::state::{Attempt, Change, ObjectRef, Part as CompoundPart};
 use crate::store_name::StoreName;
 use crate::verify::{self, ObjectError};
+pub use crate::writer::Completed;
 use crate::writer::IndexedEntry;
 use bytes::Bytes;
 use futures::FutureExt as _;

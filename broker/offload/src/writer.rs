@@ -6,9 +6,19 @@ use crate::format::block::{Body, Compression, Entry};
 pub use crate::format::footer::ObjectLayout;
 use crate::format::footer::{Footer, Row};
 use crate::format::{HEADER_LEN, header};
-use crate::job::Completed;
 use bytes::{Bytes, BytesMut};
 use geminga_common::ids::{EntryId, MessageIndex};
+
+/// What is known about a ledger only at its end. It replaces the values given at the start.
+#[derive(Clone, Debug)]
+pub struct Completed {
+    /// Entry count and length.
+    pub closed: LedgerTotals,
+    /// See [`Attributes::closed_ms`].
+    pub closed_ms: u64,
+    /// See [`Attributes::record`].
+    pub record: Bytes,
+}
 
 /// An entry, with the header fields that the block index needs.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,6 +1,6 @@
 //! The entries that the writer of a log holds in memory, from their append until their flush. No I/O.
 
-use crate::deps::Config;
+use crate::config::Config;
 use crate::error::{Fenced, Stopped};
 use crate::format::{self, HEADER_LEN, Kind, Piece};
 use crate::record::WalId;

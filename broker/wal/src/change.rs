@@ -3,7 +3,7 @@
 //! An uploader may commit only while its next name is in the record. Every commit removes all other uploaders, so a
 //! registered uploader knows that the manifest has not changed since it registered.
 
-use crate::deps::Config;
+use crate::config::Config;
 use crate::error::WalError;
 use crate::format::Piece;
 use crate::injected_bugs::{InjectedBug, active};

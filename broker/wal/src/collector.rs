@@ -1,7 +1,8 @@
 //! Drops the segments of deleted ledgers, rewrites those that are mostly dead, and merges those with short runs.
 
 use crate::change::{self, Change};
-use crate::deps::{Config, Deps};
+use crate::config::Config;
+use crate::deps::Deps;
 use crate::error::WalError;
 use crate::format::Piece;
 use crate::manifest::{Manifest, Run, Segment};

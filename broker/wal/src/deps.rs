@@ -1,5 +1,6 @@
-//! The dependencies and settings of write-ahead logs.
+//! The dependencies of write-ahead logs.
 
+use crate::config::Config;
 use crate::progress::Progress;
 use crate::record::WalId;
 use crate::run_cache::RunCache;
@@ -28,48 +29,6 @@ pub(crate) const FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// From this failure on, counted from 0, a request no longer counts as merely slow.
 const REPEATED_FAILURE: u32 = 3;
-
-/// Sizes and times. A slow link lowers the sizes of log objects, flushes and segments.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// A log object is stored at once when it has this size.
-    pub log_bytes: usize,
-    /// Smaller log objects start at least this far apart.
-    pub log_interval: Duration,
-    /// A flush starts when the acknowledged log objects have this size. At twice this size, no further one starts.
-    pub flush_bytes: usize,
-    /// A flush starts when the oldest unflushed log object has this age.
-    pub flush_interval: Duration,
-    /// The usual size of a segment.
-    pub segment_bytes: usize,
-    /// A run has at most this size, unless it has one entry. It is the unit of a read.
-    pub run_bytes: usize,
-    /// If a ledger has less than this in a flush, its entries go to a segment that is merged later.
-    pub short_bytes: usize,
-    /// The writer stops if entries have waited this long without any finished upload.
-    pub stall_timeout: Duration,
-    /// The store refuses a segment or manifest that arrives this long after it was signed.
-    pub request_lifetime: Duration,
-    /// Garbage is kept this long. It must exceed `request_lifetime` by the clock skew and the duration of a request.
-    pub settle: Duration,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            log_bytes: 8 << 20,
-            log_interval: Duration::from_millis(100),
-            flush_bytes: 128 << 20,
-            flush_interval: Duration::from_secs(60),
-            segment_bytes: 16 << 20,
-            run_bytes: 1 << 20,
-            short_bytes: 64 << 10,
-            stall_timeout: Duration::from_secs(30),
-            request_lifetime: Duration::from_secs(60),
-            settle: Duration::from_secs(18 * 60),
-        }
-    }
-}
 
 /// What this process has done since it started.
 #[derive(Default)]

@@ -12,13 +12,14 @@
 //! | `objects`, `metadata` | calls to the two stores, with their retries |
 //! | `progress`, `sizes` | tells a slow store from a failed one; fits objects to a slow link |
 //! | `check`, `rollback` | the parts of `storage fsck` and `accept-metadata` |
-//! | `deps`, `error` | dependencies and settings; errors |
+//! | `config`, `deps`, `error` | settings; dependencies; errors |
 //! | `injected_bugs`, `simulation` | deliberate bugs; the simulation that must detect them |
 
 mod buffer;
 mod change;
 mod check;
 mod collector;
+mod config;
 mod deps;
 mod error;
 mod format;
@@ -41,7 +42,8 @@ mod sweep;
 mod writer;
 
 pub use check::{Checked, check, may_hold_entries};
-pub use deps::{Config, Deps};
+pub use config::Config;
+pub use deps::Deps;
 pub use error::WalError;
 pub use ledgers::{Host, Peers, Router, Stats};
 pub use progress::Slowness;

@@ -1,6 +1,6 @@
 //! Packs pieces into segments. No I/O.
 
-use crate::deps::Config;
+use crate::config::Config;
 use crate::format::{self, HEADER_LEN, Kind, Piece};
 use crate::manifest::{Run, Segment};
 use crate::record::{CHANGE_OBJECTS_MAX, Name, WalId};

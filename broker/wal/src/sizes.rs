@@ -2,7 +2,7 @@
 //!
 //! Acknowledgements then keep arriving on a slow link, and a hand-over waits only for a short flush.
 
-use crate::deps::Config;
+use crate::config::Config;
 use crate::progress::SLOW_LATENCY;
 use crate::record::WINDOW;
 use geminga_offload::blob::Congestion;

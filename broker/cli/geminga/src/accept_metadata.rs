@@ -36,7 +36,7 @@ pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
         return Err(failure::coded(Code::CONFIG_INVALID, "--data-dir needs --role standalone"));
     }
     let place = StorageArgs { role: args.role, config: args.config.clone(), data_dir: args.data_dir.clone() };
-    let storage = Storage::open(&place, &tasks).await?;
+    let storage = place.open(&tasks).await?;
     if !args.yes || is_standalone {
         return accept(&args, &storage, &tasks).await;
     }

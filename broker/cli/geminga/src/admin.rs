@@ -105,7 +105,7 @@ async fn open_storage(
     args: &StorageArgs,
     tasks: &TaskGroup,
 ) -> anyhow::Result<(Storage, Vec<Store>, String)> {
-    let storage = Storage::open(args, tasks).await?;
+    let storage = args.open(tasks).await?;
     let stores = storage.open_stores()?;
     anyhow::ensure!(
         storage.offload.enabled(),

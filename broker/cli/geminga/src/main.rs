@@ -27,6 +27,7 @@ mod rollout;
 mod secure;
 mod standalone;
 mod storage;
+mod storage_args;
 mod telemetry;
 mod token;
 

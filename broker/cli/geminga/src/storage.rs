@@ -1,6 +1,5 @@
 //! The stores on which the offline admin commands work.
 
-use crate::cli::{StorageArgs, StorageRole};
 use crate::config::broker::Config;
 use crate::{config, failure, metadata};
 use geminga_common::clock::SystemClock;
@@ -24,16 +23,6 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// Opens the metadata of a cluster, or of a stopped standalone server.
-    pub(crate) async fn open(args: &StorageArgs, tasks: &TaskGroup) -> anyhow::Result<Self> {
-        match args.role {
-            StorageRole::Broker => of_cluster(args.config.as_deref(), tasks).await,
-            StorageRole::Standalone => {
-                crate::standalone::storage(args.config.as_deref(), args.data_dir.as_deref(), tasks)
-            }
-        }
-    }
-
     /// Opens the configured object stores, without a request.
     pub(crate) fn open_stores(&self) -> anyhow::Result<Vec<Store>> {
         let invalid = |error: &dyn std::fmt::Display| failure::coded(Code::CONFIG_INVALID, error);

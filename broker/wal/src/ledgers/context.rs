@@ -1,6 +1,7 @@
 //! What a broker provides for its ledgers on object storage, and the store client, which is opened at its first use.
 
-use crate::deps::{Config, Deps, FAILURE_LIFETIME};
+use crate::config::Config;
+use crate::deps::{Deps, FAILURE_LIFETIME};
 use crate::error::failure;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
