@@ -102,7 +102,9 @@ class Google(Store):
         super().__init__(root)
         self.behind, key = S3(self.root / "behind", bucket), self.root / "account.json"
         self.endpoint = f"http://127.0.0.1:{self.port}"
-        self.environment = {"GOOGLE_APPLICATION_CREDENTIALS": str(key)}
+        # A server that ignored the key must not ask the real metadata service.
+        metadata = dict.fromkeys(("GCE_METADATA_HOST", "GCE_METADATA_IP"), f"127.0.0.1:{self.port}")
+        self.environment = {"GOOGLE_APPLICATION_CREDENTIALS": str(key), **metadata}
 
     def start(self):
         subprocess.run([str(TESTS / "clouds"), "key", self.environment["GOOGLE_APPLICATION_CREDENTIALS"]], check=True)

@@ -104,6 +104,8 @@ pub(super) fn open(
     let refused = |error| SetUpError::Client(config.location(), error);
     let source = builder.clone().build().map_err(refused)?;
     let credentials = CachedCredentials::wrap(source.credentials(), pool);
+    // With given credentials the library ignores the key file, and would sign as the machine's service account.
+    let builder = builder.with_signing_credentials(source.signing_credentials().clone());
     let store = builder.with_credentials(credentials).build().map_err(refused)?;
     let signer = Arc::new(store.clone());
     let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;
