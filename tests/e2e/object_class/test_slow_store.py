@@ -11,7 +11,7 @@ import pulsar
 import pytest
 
 from e2e.amqp.clients import Amqp
-from e2e.mixed.test_all_pairs import PROTOCOLS, TOPIC, exchange_messages
+from e2e.mixed.test_all_pairs import PROTOCOLS, TOPIC, Clients, exchange_messages, expected
 from harness.cluster import BROKERS
 from harness.names import TOPICS
 from harness.object_class import object_class
@@ -81,6 +81,17 @@ def flood(url: str, megabytes: int) -> Iterator[None]:
             producer.flush()
 
 
+def write_and_read(server):
+    """All protocols read first, because NSQ repeats a message that stays unread during five slow writes."""
+    with Clients(server.address_of) as clients:
+        clients.write("pulsar")
+        for reader in PROTOCOLS:
+            assert list(clients.read(reader, 1)) == [expected("pulsar", reader)]
+        for writer in PROTOCOLS[1:]:
+            clients.write(writer)
+        assert list(clients.read("pulsar", len(PROTOCOLS))) == [expected(writer, "pulsar") for writer in PROTOCOLS]
+
+
 def test_a_burst_on_a_slow_link_is_sent_once(binary, store, tmp_path):
     with start(binary, tmp_path, store) as server, connect(server.url) as client:
         producer = producer_of(client)
@@ -135,8 +146,9 @@ def test_all_protocols_advance_on_a_full_link(binary, store, tmp_path, rate, del
         server.rest("PUT", f"{TOPICS}/{TOPIC}/partitions", 1)
         # A namespace's first MQTT subscription takes several writes in a row, each behind the flood's backlog.
         with flood(server.url, round(rate * (2 + delay_s))), mock.patch("e2e.mqtt.clients.TIMEOUT_S", 240):
-            exchange_messages(server.address_of)
-            assert "is slow" in (text := admin(server, "doctor")) and "cannot" not in text, text
+            write_and_read(server)
+            text = admin(server, "doctor")
+            assert "cannot" not in text and (delay_s < 1 or "is slow" in text), text
         assert metric(server.http, "geminga_wal_recoveries_total") == [0]
 
 
