@@ -146,6 +146,8 @@ async fn idle_store_writes_one_marker_and_nothing_else() {
     let tasks = TaskGroup::new();
     let config = config(Path::new("/sim"));
     let bookie = Bookie::open(config, Arc::new(disk.clone()), SystemClock::shared(), &tasks).unwrap();
+    // A new store records its first scrub pass.
+    shows(&bookie, |_| bookie.scrub_report().is_some_and(|report| report.ended_ms > 0)).await;
     let (tell, told) = oneshot::channel();
     let entries = vec![entry(1, 0, 100)];
     let (ledger, term) = (LedgerId(1), Term(1));
