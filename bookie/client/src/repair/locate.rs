@@ -1,6 +1,6 @@
 //! Finds the copies of a ledger whose metadata is older than its last move. Rebalancing deletes the old copy, so
 //! after a metadata rollback an ensemble may name bookies that hold nothing. The ledger may also have been deleted, or
-//! be unknown to the metadata. No writer may run meanwhile.
+//! be unknown to the metadata. All writers must be stopped.
 
 use super::former_holders::members;
 use super::plan::{self, Job};
@@ -63,7 +63,7 @@ pub async fn wait_for_bookies(
 #[error("cannot query bookie {0}: {1}")]
 pub struct Unanswered(BookieRef, ControlError);
 
-/// What has become of a ledger since the metadata was current.
+/// The current state of a ledger that the restored metadata names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// It has not been deleted.

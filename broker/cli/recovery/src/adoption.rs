@@ -16,7 +16,7 @@ pub(crate) struct Adoption {
 }
 
 impl Adoption {
-    /// Stores the bucket's identity in the metadata. Returns false if that has got another one meanwhile.
+    /// Stores the bucket's identity in the metadata. Returns false if another process has stored a different one.
     pub(crate) async fn apply(self, meta: &dyn MetadataStore, keys: &Keys) -> Result<bool, MetaError> {
         let Self { name, place, stored, identity } = self;
         let key = name.identity_key(keys);

@@ -1,6 +1,6 @@
 //! Corrects one topic's record, so that it lists exactly the data from before the backup that still exists.
 //!
-//! The list of ledgers is written anew. Its pages and archive have other names than the old ones, so one transaction on
+//! The list of ledgers is written again. Its pages and archive have other names than the old ones, so one transaction on
 //! the topic's record replaces it.
 
 use super::error::ReconcileError;
@@ -22,7 +22,7 @@ use geminga_offload::key;
 use geminga_offload::state::OffloadState;
 use std::collections::HashSet;
 
-/// What has become of a topic's compacted view.
+/// The state of a topic's compacted view after the rollback.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum View {
     /// The topic has its view of the backup, or had none.
@@ -41,7 +41,7 @@ pub struct TopicChanges {
     pub attached: u64,
     /// Closed ledgers that had been deleted, and are no longer listed.
     pub removed: u64,
-    /// What has become of the compacted view.
+    /// The state of the compacted view.
     pub view: View,
 }
 

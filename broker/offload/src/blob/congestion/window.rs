@@ -39,7 +39,7 @@ pub(super) struct Sample {
     pub(super) uploads: f64,
     /// Their average total size.
     pub(super) load: u64,
-    /// The size of the other uploads that finished meanwhile.
+    /// The size of the other uploads that finished during the request.
     pub(super) delivered: u64,
     pub(super) duration: Duration,
 }
@@ -122,7 +122,7 @@ impl Window {
         is_full
     }
 
-    /// Records a timeout. The window stays large if other uploads have finished meanwhile.
+    /// Records a timeout. The window stays large if other uploads have finished during the request.
     pub(super) fn timed_out(&mut self, sample: &Sample) {
         if self.was_loaded(sample) {
             let halved = (self.bytes / 2).min(WINDOW_INITIAL);
