@@ -1,4 +1,4 @@
-"""Measures deduplication, compaction and delayed delivery on a standalone server, and prints a table of targets and results.
+"""Measures deduplication, compaction, delayed delivery and scrubbing on a standalone server, and prints targets and results.
 
 Use a `dist` build on an idle machine; Go is needed. A missed target does not fail the script; a wrong result does.
 docs/internals/benchmarks.md has the method.
@@ -6,6 +6,7 @@ docs/internals/benchmarks.md has the method.
   deduplication  messages per CPU-second of the server, with deduplication on and off
   compaction     memory and time for compacting many distinct keys
   delayed        memory, time to the first delivery after a restart, and lateness, with many delayed messages
+  scrubbing      the publishers' p99 while a late pass runs at its highest rate
 """
 
 import argparse
@@ -28,6 +29,7 @@ from pathlib import Path
 from typing import Any
 
 from harness import tools
+from harness.rest import metric
 from harness.server import Server
 
 from .elastic import Row, at_most, log
@@ -35,6 +37,7 @@ from .elastic import Row, at_most, log
 TOPIC = "persistent://public/default/benchmark"
 TOPIC_PATH = TOPIC.replace("://", "/")
 MB = 1e6
+SCRUB_ROUND_S = 5
 WORKLOADS = {"1 KiB, batched": "--size 1024 --max-pending 10000", "100 B, unbatched": "--size 100 --no-batch"}
 
 
@@ -43,6 +46,11 @@ def call(server: Server, method: str, path: str, body: Any = None) -> Any:
     request = urllib.request.Request(f"{server.http}/admin/v2/{path}", data, {"Content-Type": "application/json"}, method=method)
     with urllib.request.urlopen(request, timeout=60) as response:
         return json.loads(response.read() or "null")
+
+
+def produce(server: Server, options: str) -> Any:
+    command = [server.binary, "perf", "produce", "--url", server.url, "--topic", TOPIC, "--json", *options.split()]
+    return json.loads(subprocess.run(command, check=True, capture_output=True).stdout)
 
 
 def cpu_seconds(server: Server) -> float:
@@ -90,10 +98,9 @@ class Benchmark:
         """Starts a new server for each measurement, so that none pays for another's background work."""
         with self.server(subscription=False) as server:
             call(server, "POST", "namespaces/public/default/deduplication", enabled)
-            command = [self.args.binary, "perf", "produce", "--url", server.url, "--topic", TOPIC, "--rate", "0", "--json"]
             for messages in (max(1, self.args.messages // 10), self.args.messages):
                 before = cpu_seconds(server)
-                subprocess.run([*command, *options.split(), "--messages", str(messages)], check=True, capture_output=True)
+                produce(server, f"--rate 0 {options} --messages {messages}")
                 used = cpu_seconds(server) - before
             topic = stats(server)
             assert topic["deduplicationStatus"] == ("Enabled" if enabled else "Disabled"), topic["deduplicationStatus"]
@@ -166,6 +173,36 @@ class Benchmark:
         yield at_most(f"Lateness {when}, p99", late["p99_ms"] / 1000, 1, " s", notes)
         assert late["missing"] == 0, f"{late['missing']} due messages have not arrived"
 
+    def latency_on_day(self, server: Server, day: int) -> tuple[float, float]:
+        """Restarts the server with its wall clock that far ahead. Returns the p99 in ms, and the scrubbed MB per second."""
+        server.stop(self.args.timeout)
+        for segment in Path(server.data_dir).rglob("*.seg"):
+            with segment.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        library = tools.output("faketime", "-f", "+0", "printenv", "LD_PRELOAD").strip()
+        server.environment |= {"LD_PRELOAD": library, "FAKETIME": f"+{day}d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        server.start(self.args.timeout)
+        begun = time.monotonic()
+        report = produce(server, f"--rate 1000 --no-batch --warmup 1 --duration {SCRUB_ROUND_S}")
+        scrubbed = sum(metric(server.http, "geminga_bookie_scrubbed_bytes_total"))
+        return report["latency_ms"]["p99"], scrubbed / MB / (time.monotonic() - begun)
+
+    def scrubbing(self) -> Iterator[Row]:
+        """A pass begins on day 15. It has nothing to do on that day, and is late on day 30."""
+        tools.require("faketime")
+        rounds = []
+        with self.server() as server:
+            produce(server, f"--rate 0 --size 64K --messages {self.args.rounds * (SCRUB_ROUND_S + 3) * 256}")
+            self.latency_on_day(server, 15)
+            for number in range(self.args.rounds):
+                rounds.append({day: self.latency_on_day(server, day) for day in ((15, 30) if number % 2 else (30, 15))})
+        costs = [100 * (one[30][0] / one[15][0] - 1) for one in rounds]
+        idle, late = (statistics.median(one[day][0] for one in rounds) for day in (15, 30))
+        rate = min(one[30][1] for one in rounds)
+        assert rate > 10 > 2 * max(one[15][1] for one in rounds), rounds
+        notes = f"{idle:.2f} ms, and {late:.2f} ms at {rate:.0f} MB/s; rounds from {min(costs):.0f} to {max(costs):.0f} %"
+        yield at_most("Rise of the p99 while scrubbing", statistics.median(costs), 10, " %", notes)
+
 
 class DelayedLoad:
     """A running `features delayed` of tests/clients/go."""
@@ -190,7 +227,12 @@ class DelayedLoad:
         return json.loads(line)
 
 
-PARTS = {"deduplication": Benchmark.deduplication, "compaction": Benchmark.compaction, "delayed": Benchmark.delayed}
+PARTS = {
+    "deduplication": Benchmark.deduplication,
+    "compaction": Benchmark.compaction,
+    "delayed": Benchmark.delayed,
+    "scrubbing": Benchmark.scrubbing,
+}
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -198,7 +240,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("binary", type=os.path.abspath)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
     for name, default, text in (
-        ("--rounds", 5, "pairs of measurements for each deduplication workload"),
+        ("--rounds", 5, "pairs of measurements for scrubbing and each deduplication workload"),
         ("--messages", 1_000_000, "messages in one deduplication measurement"),
         ("--keys", 5_000_000, "distinct keys to compact"),
         ("--batch", 100, "messages per batch of those keys; 1 for no batches"),

@@ -23,7 +23,7 @@ const FULL_RETRY: Duration = Duration::from_secs(5);
 const PUNCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The shortest time between two scrub steps.
-const SCRUB_PAUSE: Duration = Duration::from_millis(100);
+const SCRUB_PAUSE: Duration = Duration::from_millis(25);
 
 /// Flags that ask a shard's background threads to flush, prepare a journal file, run maintenance or stop.
 #[derive(Default)]

@@ -62,8 +62,8 @@ impl Scrub {
     }
 }
 
-/// Bytes that the scrubber verifies in one step.
-pub(crate) const STEP: u64 = 4 << 20;
+/// Bytes that the scrubber verifies in one step. A journal write may have to wait for their read.
+pub(crate) const STEP: u64 = 512 << 10;
 
 /// The segment blocks that one scrub step verifies, each with whether it failed. Verification runs at low
 /// priority, so it takes no lock and drops no segment: dropping the last reference can make the file system
