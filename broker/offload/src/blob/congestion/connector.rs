@@ -1,5 +1,6 @@
 //! Applies a [`Controller`] to HTTP requests. It is below all retry loops, so it sees each attempt.
 
+use super::retries::Target;
 use super::{AttemptError, Congestion, Controller, Priority, SMALL_BYTES};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -15,12 +16,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 /// The timeout of requests to other services, such as those that issue tokens.
 const OTHER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A response may always pause for this long, because TCP does so after repeated losses.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// A response must deliver this much in the time for which it may pause.
+const STEP_BYTES: usize = 64 << 10;
 
 /// Tells whether a request goes to the store.
 type Filter = Arc<dyn Fn(&HttpRequest) -> bool + Send + Sync>;
@@ -73,7 +76,8 @@ impl Service {
     async fn send_to_store(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let ControlledConnector { controller, priority, .. } = &self.connector;
         let bytes = request.body().content_length() as u64;
-        let permit = controller.admit(*priority, bytes).await;
+        let target = Target::of(&request);
+        let permit = controller.admit(*priority, target, bytes).await;
         let response = tokio::select! {
             biased;
             response = self.inner.execute(request) => {
@@ -91,7 +95,7 @@ impl Service {
             // A store may refuse a request before it has read the body, so this says nothing about the link.
             _ => {}
         }
-        let progress = response.status().is_success().then(|| controller.clone());
+        let progress = response.status().is_success().then(|| (controller.clone(), target));
         Ok(WatchedBody::wrap(response, permit.response_timeout().max(PAUSE_MIN), progress))
     }
 
@@ -116,23 +120,50 @@ impl HttpService for Service {
     }
 }
 
-/// The body of a response, which fails if its reader waits for `pause_max` without receiving a byte.
+/// The body of a response, which fails if its reader waits for `step_timeout` in all without receiving [`STEP_BYTES`].
 struct WatchedBody {
     inner: HttpResponseBody,
-    pause_max: Duration,
+    step_timeout: Duration,
+    /// The bytes of the current step, and the time that is left for it.
+    received: usize,
+    time_left: Duration,
     /// Runs while the reader waits.
     timer: Option<Pin<Box<Sleep>>>,
-    /// Records each chunk as progress.
-    controller: Option<Arc<Controller>>,
+    /// Records each step as progress, and gives the next attempt longer after a timeout.
+    controller: Option<(Arc<Controller>, Target)>,
 }
 
 impl WatchedBody {
     fn wrap(
         response: HttpResponse,
-        pause_max: Duration,
-        controller: Option<Arc<Controller>>,
+        step_timeout: Duration,
+        controller: Option<(Arc<Controller>, Target)>,
     ) -> HttpResponse {
-        response.map(|inner| HttpResponseBody::new(Self { inner, pause_max, timer: None, controller }))
+        response.map(|inner| {
+            let time_left = step_timeout;
+            HttpResponseBody::new(Self {
+                inner,
+                step_timeout,
+                received: 0,
+                time_left,
+                timer: None,
+                controller,
+            })
+        })
+    }
+
+    fn count(&mut self, bytes: usize) {
+        if let Some(timer) = self.timer.take() {
+            self.time_left = timer.deadline().saturating_duration_since(Instant::now());
+        }
+        self.received += bytes;
+        if self.received >= STEP_BYTES {
+            self.received = 0;
+            self.time_left = self.step_timeout;
+            if let Some((controller, _)) = &self.controller {
+                controller.record_progress();
+            }
+        }
     }
 }
 
@@ -145,15 +176,17 @@ impl Body for WatchedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(cx) {
-            self.timer = None;
-            if let (Some(controller), Some(Ok(_))) = (&self.controller, &frame) {
-                controller.record_progress();
+            if let Some(Ok(frame)) = &frame {
+                self.count(frame.data_ref().map_or(0, Bytes::len));
             }
             return Poll::Ready(frame);
         }
-        let pause_max = self.pause_max;
-        ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(pause_max))).poll_unpin(cx));
-        Poll::Ready(Some(Err(timed_out(AttemptError::Timeout(pause_max)))))
+        let time_left = self.time_left;
+        ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(time_left))).poll_unpin(cx));
+        if let Some((controller, target)) = &self.controller {
+            controller.download_timed_out(*target, self.step_timeout);
+        }
+        Poll::Ready(Some(Err(timed_out(AttemptError::Timeout(self.step_timeout)))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -3,20 +3,23 @@
 //!
 //! Socket buffers hide the progress of an upload, so the controller learns from finished requests. It keeps so few
 //! bytes in flight that uploads finish within seconds, and allows each a multiple of its expected time. A download
-//! shows its progress, and times out only if it pauses.
+//! shows its progress, and times out only if it pauses or trickles.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `window` | the estimates of bandwidth and latency |
+//! | `retries` | the longer timeouts of repeated requests |
 //! | `connector` | applies the controller to HTTP requests |
 
 mod connector;
+mod retries;
 #[cfg(test)]
 mod tests;
 mod window;
 
 pub(super) use connector::ControlledConnector;
 use parking_lot::Mutex;
+use retries::{Retries, Target};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,6 +142,7 @@ struct State {
     load_time: Option<(Instant, LoadTime)>,
     /// The total size of the finished uploads.
     delivered: u64,
+    retries: Retries,
     timed_out_at: Option<Instant>,
     full_at: Option<Instant>,
     progressed_at: Option<Instant>,
@@ -231,13 +235,12 @@ impl State {
 
     /// The expected time for sending a request's body. It rises when other uploads start, or turn out to be slow.
     fn transfer_time(&self, id: RequestId) -> Duration {
-        let rate = self.flights[&id].rate.min(self.window.rate());
-        Duration::from_secs_f64(self.sample(id).shared_bytes() as f64 / rate)
+        Duration::from_secs_f64(self.sample(id).shared_bytes() as f64 / self.flights[&id].rate)
     }
 
-    fn deadline(&self, id: RequestId) -> Instant {
-        let flight = &self.flights[&id];
-        flight.started + (flight.response_timeout + self.transfer_time(id) * TIMEOUT_FACTOR).min(TIMEOUT_MAX)
+    fn deadline(&self, id: RequestId, response_timeout: Duration) -> Instant {
+        self.flights[&id].started
+            + (response_timeout + self.transfer_time(id) * TIMEOUT_FACTOR).min(TIMEOUT_MAX)
     }
 }
 
@@ -247,7 +250,7 @@ pub(crate) struct Controller(Mutex<State>);
 
 impl Controller {
     /// Waits until a request with a body of `bytes` may start. Uploads of one priority start in order.
-    async fn admit(self: &Arc<Self>, priority: Priority, bytes: u64) -> Permit {
+    async fn admit(self: &Arc<Self>, priority: Priority, target: Target, bytes: u64) -> Permit {
         let reserved = (bytes > SMALL_BYTES).then(|| self.0.lock().reserve_start(priority, bytes));
         if let Some(at) = reserved.flatten() {
             sleep_until(at).await;
@@ -257,13 +260,15 @@ impl Controller {
             let mut state = self.0.lock();
             state.requests += 1;
             let id = (priority, state.requests);
+            let retry_timeout = state.retries.timeout(target);
+            let permit = Permit { controller: self.clone(), id, target, retry_timeout };
             if bytes <= SMALL_BYTES {
                 state.start(id, bytes);
-                return Permit { controller: self.clone(), id };
+                return permit;
             }
             state.waiting.insert(id, (bytes, sender));
             state.start_waiting();
-            Permit { controller: self.clone(), id }
+            permit
         };
         let _closed = started.await;
         permit
@@ -271,6 +276,10 @@ impl Controller {
 
     fn record_progress(&self) {
         self.0.lock().progressed_at = Some(Instant::now());
+    }
+
+    fn download_timed_out(&self, target: Target, timeout: Duration) {
+        self.0.lock().retries.timed_out(target, timeout);
     }
 
     pub(super) fn stats(&self, priority: Priority) -> Congestion {
@@ -291,13 +300,17 @@ impl Controller {
 struct Permit {
     controller: Arc<Controller>,
     id: RequestId,
+    target: Target,
+    /// The least time for a response, if an earlier attempt has timed out.
+    retry_timeout: Duration,
 }
 
 impl Permit {
     /// Completes when the request has timed out, and records that.
     async fn expired(&self) -> AttemptError {
+        let response_timeout = self.response_timeout();
         loop {
-            let deadline = self.controller.0.lock().deadline(self.id);
+            let deadline = self.controller.0.lock().deadline(self.id, response_timeout);
             if Instant::now() >= deadline {
                 break;
             }
@@ -305,13 +318,13 @@ impl Permit {
         }
         let mut state = self.controller.0.lock();
         let sample = state.sample(self.id);
-        let Flight { started, response_timeout, .. } = state.flights[&self.id];
+        let started = state.flights[&self.id].started;
         // Requests that were in flight together shrink the window once.
         if sample.bytes > SMALL_BYTES && state.timed_out_at.is_none_or(|at| at <= started) {
             state.window.timed_out(&sample);
             state.timed_out_at = Some(Instant::now());
         }
-        state.client(self.id.0).peak.timed_out(response_timeout);
+        state.retries.timed_out(self.target, response_timeout);
         AttemptError::Timeout(sample.duration)
     }
 
@@ -328,8 +341,14 @@ impl Permit {
             _ => sample.duration.saturating_sub(state.transfer_time(self.id)).max(state.window.latency()),
         };
         state.client(self.id.0).peak.answered(latency);
+        state.retries.answered(self.target);
         if state.window.answered(&sample) {
             state.full_at = Some(Instant::now());
+        }
+        // Only a finished upload shows that the link is slow. After a timeout, the others may be lost too.
+        if sample.bytes > SMALL_BYTES {
+            let rate = state.window.rate();
+            state.flights.values_mut().for_each(|flight| flight.rate = flight.rate.min(rate));
         }
         state.delivered += sample.bytes;
         state.progressed_at = Some(Instant::now());
@@ -337,7 +356,7 @@ impl Permit {
 
     /// The time that the request was allowed for its response to begin.
     fn response_timeout(&self) -> Duration {
-        self.controller.0.lock().flights[&self.id].response_timeout
+        self.controller.0.lock().flights[&self.id].response_timeout.max(self.retry_timeout)
     }
 }
 

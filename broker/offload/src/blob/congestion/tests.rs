@@ -13,6 +13,7 @@ use object_store::client::{
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -30,7 +31,7 @@ struct LinkState {
     carried: usize,
     /// So many of the next requests get no response.
     lost: usize,
-    /// The pause before each byte of a response.
+    /// The pause before each 32 KiB of a response.
     pauses: Vec<Duration>,
 }
 
@@ -57,8 +58,8 @@ impl Link {
             (latency, link.pauses.clone())
         };
         sleep(latency).await;
-        let byte = |pause| sleep(pause).map(|()| Ok(Frame::data(Bytes::from_static(b"x"))));
-        HttpResponse::new(HttpResponseBody::new(StreamBody::new(stream::iter(pauses).then(byte))))
+        let piece = |pause| sleep(pause).map(|()| Ok(Frame::data(Bytes::from_static(&ZEROS[..32 << 10]))));
+        HttpResponse::new(HttpResponseBody::new(StreamBody::new(stream::iter(pauses).then(piece))))
     }
 }
 
@@ -84,6 +85,7 @@ struct Store {
     /// When each upload of the log has succeeded.
     log_uploads: Mutex<Vec<Instant>>,
     stored: Mutex<usize>,
+    keys: AtomicUsize,
 }
 
 impl Store {
@@ -98,7 +100,8 @@ impl Store {
             pauses: Vec::new(),
         })));
         let connector = ControlledConnector::alone(link.clone());
-        let store = Self { link, connector, log_uploads: Mutex::default(), stored: Mutex::default() };
+        let store =
+            Self { link, connector, log_uploads: Mutex::default(), stored: Mutex::default(), keys: 0.into() };
         for _ in 0..3 {
             store.send(Priority::Log, 0).await.unwrap();
         }
@@ -106,14 +109,20 @@ impl Store {
     }
 
     async fn send(&self, priority: Priority, bytes: usize) -> Result<HttpResponse, HttpError> {
+        self.send_to(self.keys.fetch_add(1, Relaxed), priority, bytes).await
+    }
+
+    async fn send_to(&self, key: usize, priority: Priority, bytes: usize) -> Result<HttpResponse, HttpError> {
         let connector = ControlledConnector { priority, ..self.connector.clone() };
-        let request = HttpRequest::new(Bytes::from_static(&ZEROS[..bytes]).into());
+        let mut request = HttpRequest::new(Bytes::from_static(&ZEROS[..bytes]).into());
+        *request.uri_mut() = format!("/{key}").parse().unwrap();
         connector.connect(&ClientOptions::new()).unwrap().execute(request).await
     }
 
     /// Repeats an upload until it succeeds.
     async fn put(&self, priority: Priority, bytes: usize) {
-        while self.send(priority, bytes).await.is_err() {}
+        let key = self.keys.fetch_add(1, Relaxed);
+        while self.send_to(key, priority, bytes).await.is_err() {}
         *self.stored.lock() += bytes;
         self.log_uploads.lock().extend((priority == Priority::Log).then(Instant::now));
     }
@@ -231,13 +240,32 @@ async fn cancelled_uploads_free_the_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_download_times_out_only_if_it_pauses() {
+async fn lost_requests_do_not_raise_the_timeout_of_others() {
+    let store = Store::new(100, 50).await;
+    for _ in 0..20 {
+        store.link.0.lock().lost = 1;
+        timeout(2 * SECOND, store.put(Priority::Log, 0)).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_go_on_soon_after_all_in_flight_were_lost() {
+    let store = Store::new(200, 50).await;
+    store.put_many(Priority::Log, 64, 8 * MB, 16).await;
+    store.link.0.lock().lost = 5;
+    timeout(6 * SECOND, store.put_many(Priority::Log, 5, 8 * MB, 16)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_times_out_if_it_pauses_or_trickles_and_its_next_attempt_gets_longer() {
     let store = Store::new(2, 100).await;
-    let download = async |pauses| {
+    let download = async |key, pauses| {
         store.link.0.lock().pauses = pauses;
-        let body = store.send(Priority::Bulk, 0).await.unwrap().into_body();
-        body.bytes().await.map(|bytes| bytes.len()).map_err(|error| error.kind())
+        let body = store.send_to(key, Priority::Bulk, 0).await.unwrap().into_body();
+        body.bytes().await.map(drop).map_err(|error| error.kind())
     };
-    assert_eq!(download(vec![20 * SECOND; 100]).await, Ok(100));
-    assert_eq!(download(vec![SECOND, 40 * SECOND]).await, Err(HttpErrorKind::Timeout));
+    assert_eq!(download(1, vec![10 * SECOND; 100]).await, Ok(()));
+    assert_eq!(download(2, vec![SECOND, 40 * SECOND]).await, Err(HttpErrorKind::Timeout));
+    assert_eq!(download(3, vec![20 * SECOND; 100]).await, Err(HttpErrorKind::Timeout));
+    assert_eq!(download(3, vec![20 * SECOND; 100]).await, Ok(()));
 }

@@ -26,7 +26,7 @@ const STARTS_PER_LATENCY: u32 = 8;
 pub(super) const TIMEOUT_FACTOR: u32 = 3;
 /// The latency that is assumed before the first response.
 const LATENCY_INITIAL: Duration = Duration::from_secs(2);
-const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+pub(super) const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The peak latency loses this fraction with each faster response.
 const PEAK_DECAY: u32 = 32;
 
@@ -145,10 +145,5 @@ impl PeakLatency {
     pub(super) fn answered(&mut self, latency: Duration) {
         let decayed = self.0.map_or(Duration::ZERO, |peak| peak - peak / PEAK_DECAY);
         self.0 = Some(decayed.max(latency));
-    }
-
-    /// Doubles the timeout that has expired.
-    pub(super) fn timed_out(&mut self, timeout: Duration) {
-        self.0 = self.0.max(Some(timeout * 2 / TIMEOUT_FACTOR));
     }
 }
