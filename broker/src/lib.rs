@@ -22,6 +22,7 @@ pub use geminga_broker_cluster::Peer;
 pub use geminga_broker_cluster::ownership::{GatedStore, Member};
 pub use geminga_broker_cluster::{Addresses, AdvertisedListeners};
 pub use geminga_broker_core::coalescing::coalesce_wakeups;
+pub use geminga_broker_core::skip_schema_versions;
 pub use geminga_broker_core::{Config, Deps, ENTRY_OVERHEAD_MAX, IsDiskFull, LowestEntryLimit, OutOfRange};
 pub use geminga_broker_kafka::NamedListener;
 pub use geminga_broker_rpc as link;

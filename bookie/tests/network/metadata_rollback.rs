@@ -79,7 +79,7 @@ async fn node_serves_only_after_a_rollback_is_accepted() {
         _ = &mut beside => panic!("another one serves"),
         () = tokio::time::sleep(Duration::from_secs(2)) => {}
     }
-    rollback_detection::accept(&*older, &keys, &all).await.unwrap();
+    rollback_detection::accept(&*older, &keys, &all, 0).await.unwrap();
     starting.await;
     beside.await.unwrap().stop().await;
     assert_eq!(rollback_detection::waiting(&*older, &keys).await.unwrap(), []);

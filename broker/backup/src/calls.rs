@@ -207,6 +207,14 @@ pub const CANCELLED: &str = "cancelled";
 /// The start of the origin of a staged restore, which any later backup from the same place may continue.
 pub const STAGED: &str = "staged ";
 
+/// The restores that have not finished.
+#[derive(Clone, PartialEq, Message)]
+pub struct Unfinished {
+    /// Their origins, by namespace.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub origins: std::collections::BTreeMap<String, String>,
+}
+
 /// What the target has under the name of a namespace.
 #[derive(Clone, PartialEq, Message)]
 pub struct RestoreStatus {

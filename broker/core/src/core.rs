@@ -117,6 +117,7 @@ impl Core {
         let _read_again_later = storage.level.refresh(Level::TOPIC_STATE).await;
         let context = Arc::new(TopicContext {
             level: storage.level.clone(),
+            rollback_boundary: storage.ledgers.rollback_boundary(),
             background: deps.catch_up.clone(),
             compactions: Semaphore::new(COMPACTIONS_MAX),
             joins: Semaphore::new(JOINS_MAX),

@@ -173,6 +173,16 @@ pub trait EntryFormat: Send + Sync {
         true
     }
 
+    /// The topics whose messages expire by a TTL among the rows of a shard, and not by a policy.
+    fn declared_ttls(
+        &self,
+        _table: Table,
+        _rows: &BTreeMap<Bytes, Bytes>,
+        _namespace: &NamespaceName,
+    ) -> Vec<(TopicName, DeclaredTtl)> {
+        Vec::new()
+    }
+
     /// Stores the retention that this format's readers need, for a topic that has such entries and no retention. `None`
     /// if they need none.
     fn adopt<'a>(
@@ -251,6 +261,14 @@ pub struct RestoredNamespace {
     pub topic_ids: BTreeMap<String, (u64, u64)>,
     /// The time of the restore, in milliseconds since 1970.
     pub now_ms: u64,
+}
+
+/// A time to live that a protocol applies to a topic's messages.
+pub struct DeclaredTtl {
+    /// Its length in milliseconds.
+    pub ms: u64,
+    /// The key and value of a row of the topic that exempts the messages which it has at its next load.
+    pub exemption: (Bytes, Bytes),
 }
 
 /// The formats that a broker knows.

@@ -94,6 +94,7 @@ pub use deps::{Deps, IsDiskFull, LowestEntryLimit, Plugins};
 pub use error::TopicError;
 pub use escaped_names::escaped_topic;
 pub use geminga_broker_rpc as rpc;
+pub use geminga_broker_schema::skip_versions as skip_schema_versions;
 pub use geminga_broker_wal::{Slowness, Stats as WalStats};
 pub use health::Unhealthy;
 pub use message_estimate::MessageEstimate;

@@ -69,11 +69,8 @@ pub(crate) async fn start(
         flush_bytes: config.object_publish_budget.0 as usize / 2,
         ..wal::Config::default()
     };
-    let mut rolled_back = None;
     if let Some(tier) = &deps.tier {
-        settings.request_lifetime = tier.config.small_timeout();
-        settings.settle = settings.request_lifetime + Duration::from_secs(tier.config.settle_s);
-        rolled_back = rollback_detection::accepted(&*deps.metadata, keys).await?;
+        settings = settings.with_times_of(&tier.config);
     }
     let router = Arc::new(Router::new(Host {
         name: writer_name(&deps.addresses.member().id, deps.boot),
@@ -86,7 +83,7 @@ pub(crate) async fn start(
         tasks: deps.tasks.clone(),
         peers: Box::new(Brokers(peers.clone(), rpc.clone())),
         default_class: config.default_class(),
-        rolled_back,
+        rolled_back: rollback_detection::accepted(&*deps.metadata, keys).await?,
         config: settings,
     }));
     rpc.serve_calls(&router, |router, Drain { wal, ledgers }, call| async move {

@@ -11,6 +11,7 @@ mod types;
 use geminga_broker_core::rpc::mailbox;
 
 pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};
+pub use owner::declared_ttl;
 pub use protocol::{Attributes, DeadLetter, DeathReason, Protocol};
 pub use types::{
     ConsumerOptions, DeleteIf, Flow, Outcome, Overflow, QueueError, QueueSpec, Settings, Start, Stats,

@@ -2,7 +2,7 @@
 
 use crate::frame::{self, PAYLOAD_MAX};
 use crate::handshake::{Identity, Service};
-use crate::pool::Pool;
+use crate::pool::{Pool, Route};
 use crate::transport::{CallError, PeerLink, Transfer};
 use bytes::Bytes;
 use geminga_common::tls::{self, Stream};
@@ -28,6 +28,20 @@ pub struct Link {
     pub(crate) identity: Arc<Identity>,
     pool: Arc<Pool>,
     meters: Arc<OnceLock<FindMeter>>,
+}
+
+/// Closes a route's idle connections if a caller gives up after a long wait, as a timeout here would.
+struct Unanswered<'a> {
+    route: Option<&'a Route>,
+    since: Instant,
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if let Some(route) = self.route.filter(|_| self.since.elapsed() >= CONNECT_TIMEOUT) {
+            route.clear();
+        }
+    }
 }
 
 impl Link {
@@ -71,8 +85,10 @@ impl Link {
             frame::write(&mut stream, request).await?;
             frame::read(&mut stream, PAYLOAD_MAX).await
         };
+        let mut unanswered = Unanswered { route: Some(&route), since: Instant::now() };
         let reason = match timeout_at(deadline, exchange).await {
             Ok(Ok(response)) => {
+                unanswered.route = None;
                 route.put(stream);
                 return Ok(response);
             }

@@ -4,7 +4,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `registry` | [`SchemaRegistry`]: get-or-create by compare-and-set, and the checks for consumers |
-//! | `store` | the stored records |
+//! | `store`, `rollback` | the stored records; their counters after a metadata rollback |
 //! | `types` | [`SchemaData`], [`SchemaType`], [`SchemaVersion`] and their wire and REST forms |
 //! | `compatibility` | which schema changes each strategy accepts |
 //! | `definition` | parsed definitions of every schema type |
@@ -26,6 +26,7 @@ mod key_value;
 mod proto_file;
 mod protobuf;
 mod registry;
+mod rollback;
 mod store;
 pub mod subjects;
 #[cfg(test)]
@@ -38,5 +39,6 @@ pub use error::SchemaError;
 pub use history::{Dictionary, HeaderRemover, History, Unknown, ValueDecoder, converts_schemas};
 pub use key_value::{join_key_value, split_key_value};
 pub use registry::SchemaRegistry;
+pub use rollback::skip_versions;
 pub use types::{SchemaData, SchemaType, SchemaVersion, StoredSchema};
 pub use values::DECODED_BYTES_MAX;

@@ -21,6 +21,8 @@ pub struct Config {
     pub short_bytes: usize,
     /// The writer stops if entries have waited this long without any finished upload.
     pub stall_timeout: Duration,
+    /// A recovery has no competitor for this long after it has claimed the log, or renewed its claim.
+    pub claim_lifetime: Duration,
     /// The store refuses a segment or manifest that arrives this long after it was signed.
     pub request_lifetime: Duration,
     /// Garbage is kept this long. It must exceed `request_lifetime` by the clock skew and the duration of a request.
@@ -38,8 +40,18 @@ impl Default for Config {
             run_bytes: 1 << 20,
             short_bytes: 64 << 10,
             stall_timeout: Duration::from_secs(30),
+            claim_lifetime: Duration::from_secs(2),
             request_lifetime: Duration::from_secs(60),
             settle: Duration::from_secs(18 * 60),
         }
+    }
+}
+
+impl Config {
+    /// Takes the times for requests and garbage from the settings of the object store.
+    #[must_use]
+    pub fn with_times_of(self, store: &geminga_offload::Config) -> Self {
+        let request_lifetime = store.small_timeout();
+        Self { request_lifetime, settle: request_lifetime + Duration::from_secs(store.settle_s), ..self }
     }
 }

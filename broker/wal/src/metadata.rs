@@ -4,9 +4,8 @@ use crate::error::WalError;
 use crate::manifest::Manifest;
 use crate::objects::Objects;
 use crate::record::{Garbage, State, WalRecord};
-use bytes::Bytes;
 use geminga_common::metadata::{
-    Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome, list_all_keys,
+    Compare, MetaError, MetadataStore, Op, Record, Revision, Txn, TxnOutcome, list_all_keys,
 };
 use prost::Message as _;
 use std::collections::BTreeSet;
@@ -30,10 +29,10 @@ pub(crate) async fn commit(at: Objects<'_>, txn: Txn) -> bool {
     persist(at, || at.deps.meta.txn(txn.clone())).await != TxnOutcome::CompareFailed
 }
 
-async fn load_stored(at: Objects<'_>) -> Result<(WalRecord, Bytes), WalError> {
+async fn load_stored(at: Objects<'_>) -> Result<(WalRecord, Record), WalError> {
     let key = at.deps.keys.wal(at.wal.0);
-    let value = persist(at, || at.deps.meta.get(&key)).await.ok_or(WalError::NoRecord)?.value;
-    Ok((decode(&key, &value)?, value))
+    let stored = persist(at, || at.deps.meta.get(&key)).await.ok_or(WalError::NoRecord)?;
+    Ok((decode(&key, &stored.value)?, stored))
 }
 
 pub(crate) fn decode(key: &str, value: &[u8]) -> Result<WalRecord, WalError> {
@@ -43,6 +42,22 @@ pub(crate) fn decode(key: &str, value: &[u8]) -> Result<WalRecord, WalError> {
 
 pub(crate) async fn load(at: Objects<'_>) -> Result<WalRecord, WalError> {
     Ok(load_stored(at).await?.0)
+}
+
+pub(crate) async fn load_with_revision(at: Objects<'_>) -> Result<(WalRecord, Revision), WalError> {
+    load_stored(at).await.map(|(record, stored)| (record, stored.mod_revision))
+}
+
+/// Writes the record together with `ops`, if it still has this revision. The result is that of [`commit`].
+pub(crate) async fn replace(
+    at: Objects<'_>,
+    revision: Revision,
+    record: &WalRecord,
+    mut ops: Vec<Op>,
+) -> bool {
+    let key = at.deps.keys.wal(at.wal.0);
+    ops.push(Op::put(&key, record.encode_to_vec()));
+    commit(at, Txn { compares: vec![Compare::ModRevision(key, revision)], ops }).await
 }
 
 /// The manifest of `record`, or a later one if that has been deleted since.
@@ -75,7 +90,7 @@ pub(crate) async fn update(
         if ops.iter().all(|it| it.key() != key) {
             ops.push(Op::put(&key, record.encode_to_vec()));
         }
-        if commit(at, Txn { compares: vec![Compare::ValueIs(key.clone(), stored)], ops }).await {
+        if commit(at, Txn { compares: vec![Compare::ValueIs(key.clone(), stored.value)], ops }).await {
             return Ok(record);
         }
     }

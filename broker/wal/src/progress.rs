@@ -5,7 +5,7 @@ use geminga_offload::blob::{BlobStore, Congestion};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// A store with this latency is slow.
 pub(crate) const SLOW_LATENCY: Duration = Duration::from_secs(1);
@@ -85,6 +85,14 @@ impl Progress {
                 return;
             }
             check_at = deadline.max(now + Duration::from_secs(1));
+        }
+    }
+
+    /// Completes when a request keeps failing, but not before `limit` has passed.
+    pub(crate) async fn keeps_failing(&self, limit: Duration) {
+        sleep(limit).await;
+        while !is_recent(self.times.lock().failed_repeatedly, limit / 2) {
+            sleep(Duration::from_secs(1)).await;
         }
     }
 

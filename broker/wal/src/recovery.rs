@@ -18,8 +18,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a recovery that is under way has no competitor.
-const HEAD_START: Duration = Duration::from_secs(2);
+/// A recovery renews its claim at this interval, unless it has made no progress for [`STALLED_AFTER`].
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(800);
+const STALLED_AFTER: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PARALLEL_READS: usize = 32;
 
@@ -31,22 +32,14 @@ const PARALLEL_READS: usize = 32;
 pub(crate) async fn recover(deps: &Arc<Deps>, wal: WalId) -> Result<Reader, WalError> {
     let at = Objects { deps, wal };
     let _only_recovery = deps.recovery_lock(wal).lock_owned().await;
-    let (mut record, deadline) = (metadata::load(at).await?, Instant::now() + HEAD_START);
-    while record.state() == State::Recovering && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-        record = metadata::load(at).await?;
-    }
-    let freeze = |record: &mut WalRecord| {
-        (record.state() == State::Open).then(|| {
-            record.set_state(State::Recovering);
-            vec![Op::delete(deps.keys.open_wal(wal.0)), Op::put(deps.keys.due_wal(wal.0), "")]
-        })
-    };
-    if record.state() == State::Open {
-        record = metadata::update(at, freeze).await?;
-    }
+    let mut record = claim(at).await?;
     while record.state() != State::Sealed {
-        let attempt = match seal(at, &record).await {
+        let sealed = tokio::select! {
+            biased;
+            sealed = seal(at, &record) => sealed,
+            error = renew_claim(at) => Err(error),
+        };
+        let attempt = match sealed {
             Ok(Some((record, manifest))) => {
                 deps.counters.recoveries.fetch_add(1, Relaxed);
                 return Ok(Reader::with(deps, wal, &record, manifest));
@@ -61,6 +54,48 @@ pub(crate) async fn recover(deps: &Arc<Deps>, wal: WalId) -> Result<Reader, WalE
     }
     let (record, manifest) = metadata::with_manifest(at, record).await?;
     Ok(Reader::with(deps, wal, &record, manifest))
+}
+
+/// Freezes the log, or waits while another process recovers it. Two recoveries are safe, but share the link. Returns a
+/// record that is not open.
+async fn claim(at: Objects<'_>) -> Result<WalRecord, WalError> {
+    let keys = &at.deps.keys;
+    let mut seen = None;
+    let mut deadline = Instant::now();
+    loop {
+        let (mut record, revision) = metadata::load_with_revision(at).await?;
+        if record.state() == State::Sealed {
+            return Ok(record);
+        }
+        if seen.replace(revision) != Some(revision) {
+            at.deps.progress.advanced();
+            deadline = Instant::now() + at.deps.config.claim_lifetime;
+        }
+        let mut ops = Vec::new();
+        if record.state() == State::Open {
+            record.set_state(State::Recovering);
+            ops = vec![Op::delete(keys.open_wal(at.wal.0)), Op::put(keys.due_wal(at.wal.0), "")];
+        } else if Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        if metadata::replace(at, revision, &record, ops).await {
+            return Ok(record);
+        }
+    }
+}
+
+/// Writes the record again from time to time, which shows other processes that this recovery advances.
+async fn renew_claim(at: Objects<'_>) -> WalError {
+    let rewrite = |record: &mut WalRecord| (record.state() == State::Recovering).then(Vec::new);
+    loop {
+        sleep(RENEWAL_INTERVAL).await;
+        if at.deps.progress.is_advancing(STALLED_AFTER)
+            && let Err(error) = metadata::update(at, rewrite).await
+        {
+            return error;
+        }
+    }
 }
 
 /// `None` if the result must be taken from the record.

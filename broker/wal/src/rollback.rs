@@ -8,7 +8,7 @@ use crate::manifest::Manifest;
 use crate::metadata;
 use crate::objects::{Objects, parse_key};
 use crate::reader::Reader;
-use crate::record::{Name, State, WalId, WalRecord};
+use crate::record::{Garbage, Name, Numbers, State, WalId, WalRecord};
 use crate::recovery::recover;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use geminga_bookie_client::quorum::QuorumSpec;
@@ -144,12 +144,22 @@ async fn adopt_manifest(at: Objects<'_>) -> Result<(), WalError> {
     let adopt = |record: &mut WalRecord| {
         // The uploaders have since committed the objects under their next names.
         record.uploaders.clear();
+        // The rollback has erased the garbage records of the flushes since the backup.
+        let garbage = Garbage {
+            manifest: Some(record.manifest).filter(|old| *old != manifest),
+            logs: vec![Numbers::of_log(record.floor..floor)],
+            ..Garbage::default()
+        };
         record.floor = floor;
         record.manifest = manifest;
         record.manifest_bytes = manifest_bytes;
         record.version = base.version + 1;
         record.set_state(state);
-        Some(vec![Op::delete(at.deps.keys.open_wal(at.wal.0)), Op::put(at.deps.keys.due_wal(at.wal.0), "")])
+        Some(vec![
+            Op::delete(at.deps.keys.open_wal(at.wal.0)),
+            Op::put(at.deps.keys.due_wal(at.wal.0), ""),
+            metadata::schedule(at, record.version, garbage),
+        ])
     };
     metadata::update(at, adopt).await.map(drop)
 }

@@ -145,6 +145,8 @@ impl Wal {
             biased;
             flushed = self.flush() => flushed,
             () = self.deps.progress.uploads_stall(Instant::now(), DRAIN_STALL_TIMEOUT) => Err(Fenced),
+            // The log objects of other topics may succeed while the flush does not.
+            () = self.deps.progress.keeps_failing(DRAIN_STALL_TIMEOUT) => Err(Fenced),
         };
         listeners.iter().for_each(|it| it(Err(Stopped::Fenced)));
         flushed

@@ -769,6 +769,12 @@ impl Keys {
         self.at(format_args!("sch/{namespace}/"))
     }
 
+    /// The key prefix of all schema registries.
+    #[must_use]
+    pub fn all_subjects_prefix(&self) -> String {
+        self.at(format_args!("reg/"))
+    }
+
     /// The key prefix of the subjects and schemas in a namespace's schema registry.
     #[must_use]
     pub fn subjects_prefix(&self, namespace: &NamespaceName) -> String {

@@ -30,6 +30,11 @@ def run(*command):
     return done.returncode, done.stdout + done.stderr
 
 
+def ledger_objects(bucket):
+    """The objects with entries. The others have reserved ledger ids near 2⁶⁴."""
+    return {path for path in bucket.glob("*/*/*/*/*") if "wal" not in path.parts and not path.name.startswith("184467")}
+
+
 class ClusterDeployment(Cluster):
     """One broker with ledgers of ten entries, and a bucket. Without bookies, it uses the storage class `object`.
 

@@ -4,6 +4,8 @@ import pytest
 
 from harness.waiting import wait_until
 
+from .deployments import ledger_objects
+
 
 def flip(file, offset=-1):
     contents = bytearray(file.read_bytes())
@@ -86,3 +88,18 @@ def test_the_chunk_of_a_compacted_view_is_replaced(case):
     case.back_up("--keep=1")
     case.restore_copy()
     assert case.numbers(case.copy, is_read_compacted=True) == [32, 33, 34]
+
+
+def test_nothing_is_pruned_for_a_backup_that_refers_to_a_missing_object(case):
+    case.keep_messages()
+    case.publish(range(15))
+    first = case.back_up("--refer-to-offloaded")["id"]
+    before = ledger_objects(case.server.root / "bucket")
+    case.publish(range(15, 35))
+    case.offload()
+    for path in ledger_objects(case.server.root / "bucket") - before:
+        path.unlink()
+    refusal = case.backups.refusal("create", f"--namespace={case.name}", "--refer-to-offloaded", "--keep=1")
+    assert "GM-6017" in refusal and "GM-6017" in case.backups.refusal("prune", "--keep=1"), refusal
+    case.restore_copy(f"--backup={first}")
+    assert case.numbers(case.copy) == [*range(15)]

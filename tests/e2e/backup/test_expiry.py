@@ -3,12 +3,14 @@
 A short limit could act before the backup, so these tests shorten the limit in the backup's file instead.
 """
 
+import base64
 import struct
 import time
 
 import pytest
 
 from clients import wire
+from e2e.amqp.clients import Amqp
 from e2e.kafka.clients import Record, numbered
 
 LONG_TTL_S = 987654
@@ -67,6 +69,28 @@ def test_records_that_are_older_than_their_retention(case):
     assert case.kafka(case.copy).read("orders") == records
 
 
+def stored_arguments(ttl_ms):
+    return base64.b64encode(b"\x0dx-message-ttlI" + struct.pack(">i", ttl_ms))
+
+
+def test_a_queue_whose_messages_are_older_than_its_ttl(case):
+    amqp = case.enter_context(Amqp(case.server.address_of("amqp")))
+    source = amqp.channel(virtual_host=case.name)
+    source.queue("jobs")
+    source.publish("jobs", b"a", b"b")
+    source.queue("short", x_message_ttl=LONG_TTL_S)
+    source.publish("short", b"c", b"d", b"e")
+    case.back_up()
+    edit_backup(case, stored_arguments(LONG_TTL_S), stored_arguments(1))
+    refusal = case.backups.refusal("restore", f"--as={case.copy}")
+    assert "3 of 5 messages" in refusal, refusal
+    case.restore_copy("--keep-expired")
+    copy = amqp.channel(virtual_host=case.copy)
+    assert copy.drain("short") == [b"c", b"d", b"e"]
+    copy.publish("short", b"new")
+    copy.await_depth("short", 0)
+
+
 def test_a_restore_that_loses_a_few_messages_counts_them(case):
     case.keep_messages()
     case.rest("POST", f"namespaces/{case.name}/messageTTL", LONG_TTL_S)
@@ -75,3 +99,17 @@ def test_a_restore_that_loses_a_few_messages_counts_them(case):
     case.rest("POST", f"persistent/{case.name}/t/subscription/s/skip/11")
     back_up_and_expire(case)
     assert "except for 4 expired messages" in case.restore_copy()["result"]
+
+
+@pytest.mark.long  # The shortest idle time is a minute.
+def test_the_idle_time_of_a_subscription_starts_again(case):
+    case.rest("POST", f"namespaces/{case.name}/subscriptionExpirationTime", 1)
+    case.client.subscribe(f"{case.name}/t", "s").close()
+    case.publish(range(25))
+    time.sleep(5)
+    case.back_up()
+    time.sleep(60)
+    case.restore_copy()
+    for _ in range(45):
+        assert "s" in case.rest("GET", f"persistent/{case.copy}/t/subscriptions")
+        time.sleep(1)

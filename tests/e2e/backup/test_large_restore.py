@@ -153,6 +153,31 @@ def test_a_staged_restore_can_be_aborted_and_is_not_continued_up_to_a_time(case)
     case.backups.run("restore", elsewhere, "--stage")
     assert "has an unfinished restore of staged" in case.backups.refusal("restore", elsewhere, "--until=0s")
     case.backups.run("restore", elsewhere, "--abort")
-    assert case.rest("GET", f"namespaces/{case.tenant}-new") == []
+    assert f"{case.tenant}-new" not in case.rest("GET", "tenants")
     case.backups.run("restore", elsewhere)
     assert case.numbers(f"{case.tenant}-new/copy") == [*range(15)]
+
+
+def test_a_staged_namespace_that_the_source_has_deleted_is_removed(case):
+    gone, target = f"{case.tenant}/gone", f"{case.tenant}-new"
+    case.rest("PUT", f"namespaces/{gone}")
+    case.client.subscribe(f"{gone}/t", "s").close()
+    case.publish(range(15), gone)
+    case.backups.run("create", f"--tenant={case.tenant}")
+    for name in (target, f"{target}-aborted"):
+        case.backups.run("restore", f"--as={name}", "--stage")
+    case.rest("DELETE", f"persistent/{gone}/t?force=true")
+    case.rest("DELETE", f"namespaces/{gone}")
+    case.backups.run("create", f"--tenant={case.tenant}", "--keep=1")
+    case.backups.run("restore", f"--as={target}")
+    case.rest("PUT", f"namespaces/{target}/gone")
+    aborted = case.backups.run("restore", f"--namespace={gone}", f"--as={target}-aborted/gone", "--abort")
+    assert "Deleted 1 " in aborted["result"] and f"{target}-aborted" not in case.rest("GET", "tenants")
+
+
+def test_staging_deletes_no_namespace_in_use(case):
+    case.keep_messages()
+    case.publish(range(5))
+    case.back_up()
+    assert "already exists" in case.backups.refusal("restore", "--stage", "--overwrite")
+    assert case.numbers(case.name) == [*range(5)]

@@ -11,17 +11,13 @@ import pulsar
 import pytest
 
 from e2e.amqp.clients import Amqp
-from e2e.mixed.test_all_pairs import PROTOCOLS, TOPIC, Clients, exchange_messages, expected
-from harness.cluster import BROKERS
+from e2e.mixed.test_all_pairs import PROTOCOLS, TOPIC, Clients, expected
 from harness.names import TOPICS
 from harness.object_class import object_class
 from harness.ports import port_names
-from harness.presets import two_brokers
 from harness.rest import metric
 from harness.server import PLAIN_PORTS, Server
 from harness.waiting import wait_until
-
-from .load import Load
 
 MESSAGE = bytes(500_000)
 # More than the broker accepts.
@@ -153,26 +149,39 @@ def test_all_protocols_advance_on_a_full_link(binary, store, tmp_path, rate, del
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("etcd")
-def test_all_protocols_advance_through_another_broker(binary, store, tmp_path):
-    owner, other = BROKERS
-    with store.slowed(3), two_brokers(binary, tmp_path, OTHER_PROTOCOLS, store=store.url) as cluster:
-        cluster.rest(owner, "PUT", f"/admin/v2/{TOPICS}/{TOPIC}/partitions", 1)
-        cluster.place(f"{TOPIC}-partition-0", owner)
-        exchange_messages(lambda protocol: cluster.address(other, protocol))
-        assert sum(cluster.metric("geminga_wal_recoveries_total")) == 0
+def test_dead_letters_outlast_their_queue(binary, store, tmp_path):
+    with start(binary, tmp_path, store, "amqp") as server, Amqp(server.address_of("amqp")) as amqp:
+        channel, count = amqp.channel(), 80
+        target = channel.queue()
+        source = channel.queue(x_dead_letter_exchange="", x_dead_letter_routing_key=target)
+        channel.publish(source, *[bytes(100_000)] * count)
+        tags = [channel.get(source).tag for _ in range(count)]
+        with store.slowed(3, 2):
+            channel.basic_nack(tags[-1], multiple=True, requeue=False)
+            channel.queue_delete(source)
+        channel.await_depth(target, count)
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("etcd")
-def test_a_hand_over_on_a_slow_store_fences_no_log(binary, store, tmp_path):
-    with two_brokers(binary, tmp_path, "", store=store.url) as cluster:
-        url = "pulsar://" + ",".join(cluster.address(name, "pulsar") for name in BROKERS)
-        with connect(url) as client, Load(client, "orders") as load:
-            load.await_progress()
-            owner = cluster.owner("orders", BROKERS[0])
-            with store.slowed(3):
-                load.await_progress()
-                cluster.place("orders", next(name for name in BROKERS if name != owner))
-                load.await_progress()
-        assert sum(cluster.metric("geminga_wal_recoveries_total")) == 0
+def test_history_is_read_once_over_a_slow_downlink(binary, store, tmp_path):
+    answer, link, carried = store.proxy.answer, threading.Lock(), []
+
+    def limited(request, status, headers, text, fate):
+        answer(request, status, {"Content-Length": str(len(text))} | headers, b"", None)
+        for at in range(0, len(text), 32_000):
+            piece = text[at : at + 32_000]
+            with link:
+                time.sleep(len(piece) / 2e6)
+                carried.append(len(piece))
+            request.wfile.write(piece)
+
+    with start(binary, tmp_path, store) as server:
+        with connect(server.url) as client:
+            client.subscribe("flood", "keeps").close()
+            send_burst(producer_of(client), 20)
+        server.kill()
+        with mock.patch.object(store.proxy, "answer", limited), connect(server.start().url) as client:
+            consumer = client.subscribe("flood", "keeps")
+            for _ in range(40):
+                assert consumer.receive(60_000).data() == MESSAGE
+            assert sum(carried) < 46e6, "the recovery and the consumer each read 20 MB"

@@ -46,8 +46,8 @@ use tracing_subscriber::prelude::*;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Number of seeds to run if `GEMINGA_BROKER_SIM` is not set.
-const SHORT: u64 = 18;
+/// Number of seeds to run if `GEMINGA_BROKER_SIM` is not set. Every fault must occur in them.
+const SHORT: u64 = 34;
 
 fn main() -> ExitCode {
     if setting("_REPLAY").is_some() {

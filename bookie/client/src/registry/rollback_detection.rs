@@ -32,9 +32,22 @@ use std::time::Duration;
 /// that detects one.
 pub const COUNTER_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Number of ledger ids skipped when a rollback is accepted. It far exceeds the ids that can have been leased
-/// since the backup.
-pub const SKIPPED_IDS: u64 = 1 << 32;
+/// Far more ids than a cluster uses in a millisecond. Ids stay below 2⁵³ until the year 2248, so JavaScript reads them exactly.
+const IDS_PER_MS: u64 = 1024;
+/// Far more ids than can have been leased since a backup.
+const SKIPPED_IDS: u64 = 1 << 32;
+
+/// A ledger or topic id above all that were issued before a rollback. It follows the clock, because a backup that is restored
+/// twice shows the same `highest_known` each time.
+#[must_use]
+pub fn id_after_rollback(highest_known: u64, wall_ms: u64) -> u64 {
+    let by_clock = wall_ms.saturating_mul(IDS_PER_MS);
+    if by_clock > highest_known.max(SKIPPED_IDS) {
+        by_clock
+    } else {
+        highest_known.saturating_add(SKIPPED_IDS)
+    }
+}
 
 /// The most recent metadata state that a bookie has observed. Older metadata must have been rolled back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -194,10 +207,15 @@ async fn is_given_up(meta: &dyn MetadataStore, keys: &Keys, bookie: &BookieId) -
 ///
 /// # Errors
 /// The metadata store returned an error. Some bookies may still be waiting; it is safe to call this again.
-pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> Result<(), MetaError> {
+pub async fn accept(
+    meta: &dyn MetadataStore,
+    keys: &Keys,
+    all: &[Waiting],
+    wall_ms: u64,
+) -> Result<(), MetaError> {
     let highest = all.iter().map(|one| one.saw.ledger).max().unwrap_or_default();
     let next = next_unleased(meta, &keys.ids()).await?;
-    let passed = LedgerId(highest.max(next).0.saturating_add(SKIPPED_IDS));
+    let passed = LedgerId(id_after_rollback(highest.max(next).0, wall_ms));
     let older = Op::put(keys.rollback_boundary(), watermark_value(passed));
     meta.txn(Txn { compares: Vec::new(), ops: vec![older] }).await?;
     raise_ids(meta, &keys.ids(), passed).await?;
@@ -278,6 +296,19 @@ mod tests {
         );
     }
 
+    #[test]
+    fn each_restore_of_a_backup_gets_higher_ids() {
+        let now_ms = 1_800_000_000_000;
+        let first = id_after_rollback(10_000, now_ms);
+        for known in [10_000, first + 10_000] {
+            assert!(id_after_rollback(known, now_ms + 1000) > first + 100_000);
+            assert!(
+                id_after_rollback(known, now_ms + 2000) > id_after_rollback(known, now_ms + 1000) + 100_000
+            );
+        }
+        assert_eq!(id_after_rollback(first, now_ms - 1000), first + SKIPPED_IDS, "the clock is late");
+    }
+
     #[tokio::test]
     async fn accepting_a_rollback_resumes_bookies_and_reuses_no_id() {
         let meta = MemoryStore::new(Arc::new(ManualClock::default()));
@@ -289,7 +320,7 @@ mod tests {
         assert!(!write(&meta, &keys.seen(&id), &waits, unchanged).await.unwrap(), "changed meanwhile");
         let all = waiting(&meta, &keys).await.unwrap();
         assert_eq!(all, [Waiting { bookie: id.clone(), saw, known: 0 }]);
-        accept(&meta, &keys, &all).await.unwrap();
+        accept(&meta, &keys, &all, 0).await.unwrap();
         assert_eq!(waiting(&meta, &keys).await.unwrap(), []);
         assert_eq!(accepted(&meta, &keys).await.unwrap(), Some(LedgerId(25_000 + SKIPPED_IDS)));
         let (record, _) = read(&meta, &keys.seen(&id)).await.unwrap();

@@ -10,9 +10,10 @@ use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::policies::Policies;
 use crate::policy_values::Persistence;
-use geminga_common::metadata::{Compare, Op, Txn};
+use geminga_common::metadata::{Compare, Op, Txn, list_all};
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The namespace property that names the backup from which it was restored.
 const ORIGIN_PROPERTY: &str = "geminga.restored-from";
@@ -43,6 +44,19 @@ impl Restores<'_> {
     pub async fn get(self, name: &NamespaceName) -> Result<Option<(RestoreRecord, Compare)>, NamespaceError> {
         let Some(stored) = self.0.store().get(&self.0.keys().restore(name)).await? else { return Ok(None) };
         Ok(Some((decode(&stored.value)?, Compare::ModRevision(stored.key, stored.mod_revision))))
+    }
+
+    /// The origins of all reservations, by namespace.
+    pub async fn origins(self) -> Result<BTreeMap<String, String>, NamespaceError> {
+        let prefix = self.0.keys().restores_prefix();
+        let mut origins = BTreeMap::new();
+        for stored in list_all(self.0.store(), &prefix).await? {
+            origins.insert(
+                stored.key[prefix.len()..].to_owned(),
+                decode::<RestoreRecord>(&stored.value)?.origin,
+            );
+        }
+        Ok(origins)
     }
 
     /// The origin of the restore that has created a namespace, and whether it differs from a new one apart from topics.

@@ -32,7 +32,7 @@ pub(crate) type Socket = WebSocketStream<reqwest::Upgraded>;
 
 /// What ends a request that gets no answer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Patience {
+enum WaitLimit {
     /// Its timeout.
     Timeout,
     /// Also a broker that fails a probe. Later requests then avoid that broker.
@@ -102,7 +102,7 @@ impl Client {
 
     /// Sends a request without a body, and ignores the body of the answer.
     pub(crate) async fn call(&self, method: Method, resource: &Resource) -> Result<()> {
-        self.send(method, resource, Patience::Timeout, &|request| request).await.map(drop)
+        self.send(method, resource, WaitLimit::Timeout, &|request| request).await.map(drop)
     }
 
     /// Sends a JSON body, and ignores the body of the answer.
@@ -145,12 +145,12 @@ impl Client {
     ) -> Result<bytes::Bytes> {
         const RESERVED_MAX: u64 = 64 << 20;
         let mut response = self
-            .send(method, resource, Patience::WhileAlive, &|request| request.timeout(timeout).body(body()))
+            .send(method, resource, WaitLimit::WhileAlive, &|request| request.timeout(timeout).body(body()))
             .await?;
         let url = response.url().clone();
         // `Response::bytes` would keep all pieces until the last has arrived, and need twice the memory.
         let mut bytes = Vec::with_capacity(response.content_length().unwrap_or(0).min(RESERVED_MAX) as usize);
-        while let Some(piece) = self.wait(&url, Patience::WhileAlive, response.chunk()).await? {
+        while let Some(piece) = self.wait(&url, WaitLimit::WhileAlive, response.chunk()).await? {
             bytes.extend_from_slice(&piece);
         }
         Ok(bytes.into())
@@ -163,7 +163,7 @@ impl Client {
                 .header(header::SEC_WEBSOCKET_VERSION, "13")
                 .header(header::SEC_WEBSOCKET_KEY, generate_key())
         };
-        let response = self.send(Method::GET, resource, Patience::Timeout, &handshake).await?;
+        let response = self.send(Method::GET, resource, WaitLimit::Timeout, &handshake).await?;
         let stream = response.upgrade().await.map_err(|_| self.unexpected(resource))?;
         let config = WebSocketConfig::default()
             .max_message_size(Some(FRAME_BYTES_MAX))
@@ -177,7 +177,7 @@ impl Client {
         &self,
         method: Method,
         resource: &Resource,
-        patience: Patience,
+        limit: WaitLimit,
         complete: &(dyn Fn(RequestBuilder) -> RequestBuilder + Sync),
     ) -> Result<Response> {
         let mut url = Url::parse(&format!("{}{}", self.liveness.entry(), resource.target()?))?;
@@ -188,7 +188,7 @@ impl Client {
                 Some(Login::Basic { user, password }) => request.basic_auth(user, Some(password)),
                 None => request,
             };
-            let response = self.wait(&url, patience, request.send()).await?;
+            let response = self.wait(&url, limit, request.send()).await?;
             let location =
                 response.headers().get(header::LOCATION).and_then(|to| url.join(to.to_str().ok()?).ok());
             match (response.status(), location) {
@@ -218,10 +218,10 @@ impl Client {
     async fn wait<T>(
         &self,
         url: &Url,
-        patience: Patience,
+        limit: WaitLimit,
         step: impl Future<Output = reqwest::Result<T>>,
     ) -> Result<T> {
-        let is_probed = patience == Patience::WhileAlive;
+        let is_probed = limit == WaitLimit::WhileAlive;
         let result = tokio::select! {
             biased;
             result = step => result.map_err(|error| not_answered(error, url, self.is_source)),
@@ -243,7 +243,7 @@ impl Client {
             Some(json) => request.header(header::CONTENT_TYPE, "application/json").body(json.clone()),
             None => request,
         };
-        let response = self.send(method, resource, Patience::Timeout, &complete).await?;
+        let response = self.send(method, resource, WaitLimit::Timeout, &complete).await?;
         let url = response.url().clone();
         let body = response.bytes().await.map_err(|error| not_answered(error, &url, self.is_source))?;
         Ok(if body.is_empty() { b"null".into() } else { body.into() })

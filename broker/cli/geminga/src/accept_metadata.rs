@@ -107,10 +107,13 @@ async fn accept(args: &AcceptMetadataArgs, storage: &Storage, tasks: &TaskGroup)
              rollback",
         ));
     }
-    rollback::accept(meta, &keys, &all).await.map_err(|error| {
+    rollback::accept(meta, &keys, &all, SystemClock::shared().wall_ms()).await.map_err(|error| {
         let doing = format!("accepting the metadata of cluster {}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))
     })?;
+    geminga_broker::skip_schema_versions(meta, &keys)
+        .await
+        .with_context(|| format!("GM-5001: cannot advance the schema versions; {AGAIN}"))?;
     if is_assumed {
         correct(args, storage, &all, tasks).await?;
         return Ok(writeln!(
@@ -145,7 +148,7 @@ async fn adopt_logs(storage: &Storage, tasks: &TaskGroup) -> anyhow::Result<Logs
         blobs,
         metadata.clone(),
         clock,
-        rollback::WalConfig::default(),
+        rollback::WalConfig::default().with_times_of(offload),
     ));
     let logs = rollback::adopt_manifests(&deps).await;
     let logs = logs.map_err(|error| failure::coded(error.code(), format_args!("{error}; {AGAIN}")))?;
@@ -161,7 +164,7 @@ async fn correct(
 ) -> anyhow::Result<()> {
     let logs = adopt_logs(storage, tasks).await?;
     if matches!(args.role, StorageRole::Standalone) {
-        return reconcile(storage, None, &logs).await;
+        return reconcile(args, storage, None, &logs).await;
     }
     let keys = Keys::new(&storage.cluster);
     let mut out = std::io::stdout();
@@ -188,10 +191,15 @@ async fn correct(
             "warning: bookie {bookie} did not answer. Unless it is lost, make it reachable and {AGAIN}"
         )?;
     }
-    reconcile(storage, Some(&relocation.locator), &logs).await
+    reconcile(args, storage, Some(&relocation.locator), &logs).await
 }
 
-async fn reconcile(storage: &Storage, locator: Option<&Locator<'_>>, logs: &Logs) -> anyhow::Result<()> {
+async fn reconcile(
+    args: &AcceptMetadataArgs,
+    storage: &Storage,
+    locator: Option<&Locator<'_>>,
+    logs: &Logs,
+) -> anyhow::Result<()> {
     let reconciliation = Reconciliation {
         meta: &*storage.metadata,
         cluster: &storage.cluster,
@@ -200,6 +208,7 @@ async fn reconcile(storage: &Storage, locator: Option<&Locator<'_>>, logs: &Logs
         logs,
         clock: &*SystemClock::shared(),
         grace_ms: storage.offload.removal_grace_ms(),
+        drops_missing: args.drop_missing,
         op_id: OpId(Rng::from_system().next_u64()),
     };
     let report = reconciliation.run().await;
@@ -274,7 +283,7 @@ fn report(all: &[Waiting]) -> String {
     text.push_str(
         "Accepting it discards all metadata changes made since then:\n\
          - Topics, subscriptions and ledgers created later are forgotten. Bookies keep their data.\n\
-         - Messages that were acknowledged since then may be lost.\n\
+         - Messages that were acknowledged since then may be lost, also single ones of a transaction.\n\
          - Ledgers that were offloaded since then are attached again. Those that were deleted stay deleted.\n\
          - Every topic gets the subscription `lost-cursors`, which retains all messages until deleted.\n",
     );

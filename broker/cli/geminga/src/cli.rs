@@ -366,6 +366,9 @@ pub(crate) struct AcceptMetadataArgs {
     /// Accept the rollback. All later metadata changes are discarded.
     #[arg(long)]
     pub(crate) yes: bool,
+    /// Give up ledgers that may be in a corrupt object, or in a store that is no longer configured.
+    #[arg(long, requires = "yes")]
+    pub(crate) drop_missing: bool,
 }
 
 /// Subcommands of `admin storage`.

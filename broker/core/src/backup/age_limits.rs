@@ -1,7 +1,7 @@
 //! The policies that remove messages by their age. They act on a restored topic at once, however old its backup is.
 
 use super::errors::invalid;
-use super::records;
+use super::{cursors, records};
 use crate::error::TopicError;
 use crate::policies::TopicPolicies;
 use crate::topics::Topics;
@@ -33,11 +33,15 @@ pub(super) fn of_topics(
         settings.insert(format!("{prefix}{}", record.name), Arc::new(restored));
     }
     let policies = Arc::new(policies);
+    let declared = cursors::declared_ttls(&request.image, namespace, &topics.context.formats)?;
     let mut all = Vec::new();
     for image in &request.image.topics {
         let name = TopicName::new(Domain::Persistent, namespace.clone(), &image.name).map_err(invalid)?;
         let own = settings.get(&keys.topic_settings(&name.base())).cloned();
-        let limits = of_topic(image, &topics.context.policies.preview(&name, own, policies.clone()))?;
+        let mut limits = of_topic(image, &topics.context.policies.preview(&name, own, policies.clone()))?;
+        if let Some(ttl) = declared.get(&name).filter(|_| !request.keeps_expired) {
+            limits.ttl_ms = Some(limits.ttl_ms.map_or(ttl.ms, |ms| ms.min(ttl.ms)));
+        }
         if limits.retention_ms.or(limits.ttl_ms).is_some() {
             all.push(limits);
         }

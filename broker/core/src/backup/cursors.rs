@@ -2,8 +2,9 @@
 
 use super::errors::invalid;
 use crate::error::TopicError;
-use crate::format::{EntryFormats, RestoredNamespace};
-use crate::table::{ShardId, Slots, Table};
+use crate::format::{DeclaredTtl, EntryFormats, RestoredNamespace};
+use crate::table::{Rows, ShardId, Slots, Table};
+use crate::topic::IDLE_SINCE;
 use crate::transaction::aborted;
 use geminga_broker_backup::image::{CursorState, NamespaceImage, TopicImage};
 use geminga_broker_catalog::clusters::is_replicator;
@@ -11,12 +12,28 @@ use geminga_broker_storage::cursor::log_state::Cursors;
 use geminga_broker_storage::cursor::transactions::{Key, Value};
 use geminga_broker_storage::cursor::{AttachmentKey, Holes, TopicCursors};
 use geminga_common::ids::{LedgerId, TopicId};
-use geminga_common::names::{Bundle, Bundles, Domain, TopicName};
-use std::collections::BTreeMap;
+use geminga_common::names::{Bundle, Bundles, Domain, NamespaceName, TopicName};
+use std::collections::{BTreeMap, HashMap};
 
-/// The cursors of each bundle that has a topic or a shard with rows.
+/// The TTLs that protocols have declared for the topics of a backup, by the topics' names in `namespace`.
+pub(super) fn declared_ttls(
+    image: &NamespaceImage,
+    namespace: &NamespaceName,
+    formats: &EntryFormats,
+) -> Result<HashMap<TopicName, DeclaredTtl>, TopicError> {
+    let mut ttls = HashMap::new();
+    for state in &image.shards {
+        let (shard, rows) = decode_shard(state, namespace)?;
+        ttls.extend(formats.0.iter().flat_map(|format| format.declared_ttls(shard.table, &rows, namespace)));
+    }
+    Ok(ttls)
+}
+
+/// The cursors of each bundle that has a topic or a shard with rows. The messages of the topics in `lifted` are exempted
+/// from their TTL.
 pub(super) fn of_bundles(
     image: &NamespaceImage,
+    mut lifted: HashMap<TopicName, DeclaredTtl>,
     restored: &RestoredNamespace,
     bundles: &Bundles,
     formats: &EntryFormats,
@@ -27,13 +44,16 @@ pub(super) fn of_bundles(
     };
     for topic in &image.topics {
         let name = TopicName::new(Domain::Persistent, restored.new.clone(), &topic.name).map_err(invalid)?;
-        add(&name, TopicId(restored.topic_ids[&topic.name].1), of_topic(topic)?)?;
+        let mut own = of_topic(topic)?;
+        if let Some(DeclaredTtl { exemption: (key, value), .. }) = lifted.remove(&name) {
+            let (mut slots, _) = Slots::load(own.attachments.clone(), &name)?;
+            own.attachments.extend([slots.apply((key, Some(value)))]);
+        }
+        add(&name, TopicId(restored.topic_ids[&topic.name].1), own)?;
     }
     for state in &image.shards {
-        let mut shards = Table::ALL.into_iter().flat_map(|table| ShardId::all(&restored.new, table));
-        let shard =
-            shards.find(|it| it.topic_id().0 == state.id).ok_or_else(|| invalid("unknown state table"))?;
-        add(&shard.placement(), shard.topic_id(), of_shard(state, &shard, restored, formats)?)?;
+        let (shard, rows) = decode_shard(state, &restored.new)?;
+        add(&shard.placement(), shard.topic_id(), of_shard(rows, &shard, restored, formats)?)?;
     }
     Ok(logs)
 }
@@ -41,6 +61,10 @@ pub(super) fn of_bundles(
 fn of_topic(image: &TopicImage) -> Result<TopicCursors, TopicError> {
     let mut own = TopicCursors::decode(&image.cursors).map_err(invalid)?;
     own.subscriptions.retain(|(name, ..)| !is_replicator(name.as_str()));
+    // No consumer could connect between the backup and the restore, so the idle time starts again.
+    for (.., cursor) in &mut own.subscriptions {
+        cursor.properties.remove(IDLE_SINCE);
+    }
     own.attachments.extend(TopicCursors::decode(&image.transactions).map_err(invalid)?.attachments);
     let mut hidden = Holes::default();
     for lost in &image.log.last_chunk.lost {
@@ -65,14 +89,20 @@ fn of_topic(image: &TopicImage) -> Result<TopicCursors, TopicError> {
     Ok(own)
 }
 
+fn decode_shard(state: &CursorState, namespace: &NamespaceName) -> Result<(ShardId, Rows), TopicError> {
+    let mut shards = Table::ALL.into_iter().flat_map(|table| ShardId::all(namespace, table));
+    let shard =
+        shards.find(|it| it.topic_id().0 == state.id).ok_or_else(|| invalid("unknown state table"))?;
+    let (_, rows) = Slots::load(TopicCursors::decode(&state.entries).map_err(invalid)?.attachments, &shard)?;
+    Ok((shard, rows))
+}
+
 fn of_shard(
-    state: &CursorState,
+    mut rows: Rows,
     shard: &ShardId,
     restored: &RestoredNamespace,
     formats: &EntryFormats,
 ) -> Result<TopicCursors, TopicError> {
-    let (_, mut rows) =
-        Slots::load(TopicCursors::decode(&state.entries).map_err(invalid)?.attachments, shard)?;
     if !formats.0.iter().all(|format| format.restore_rows(shard.table, &mut rows, restored)) {
         return Err(invalid(format_args!("{shard:?} has a corrupt row")));
     }

@@ -21,7 +21,7 @@ use geminga_broker_storage::managed_ledger::state::State;
 use geminga_common::ids::{LedgerId, OwnerEpoch, Position, TopicId};
 use geminga_common::metadata::{Compare, Op, Pages, Txn, list_all_keys};
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// The most cursor logs that are written at a time.
@@ -210,7 +210,12 @@ impl<'a> Restore<'a> {
             topic_ids: self.topic_ids(&request.image.topics).await?,
             now_ms: context.clock.wall_ms(),
         };
-        let logs = cursors::of_bundles(&request.image, &restored, &bundles, &context.formats)?;
+        let lifted = if request.keeps_expired {
+            cursors::declared_ttls(&request.image, self.name, &context.formats)?
+        } else {
+            HashMap::new()
+        };
+        let logs = cursors::of_bundles(&request.image, lifted, &restored, &bundles, &context.formats)?;
         let deps = self.topics.storage.guarded_cursor_deps(OwnerEpoch(0), vec![reserved]);
         let all: Vec<_> = logs.keys().cloned().collect();
         let writes: Vec<_> = all

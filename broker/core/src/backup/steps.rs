@@ -7,11 +7,11 @@ use crate::error::TopicError;
 use crate::topic::export;
 use crate::topics::Topics;
 use geminga_broker_backup::calls::{
-    Catalog, Committed, Ends, Hold, Positions, Protections, Read, RestoreCluster,
+    Catalog, Committed, Ends, Hold, Positions, Protections, Read, RestoreCluster, Unfinished,
 };
 use geminga_broker_backup::image::{Chunk, ClusterImage, ObjectStore};
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
-use geminga_broker_catalog::{BackupHolds, is_in_scope};
+use geminga_broker_catalog::{BackupHolds, Restores, is_in_scope};
 use geminga_common::ids::TopicId;
 use geminga_common::metadata::list_all_keys;
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
@@ -61,6 +61,12 @@ impl Backups<'_> {
     /// Writes the records from [`Self::cluster`] of another cluster.
     pub async fn restore_cluster(self, request: &RestoreCluster) -> Result<(), TopicError> {
         records::restore_cluster(self.0, request).await
+    }
+
+    /// The restores that have not finished.
+    pub async fn unfinished_restores(self) -> Result<Unfinished, TopicError> {
+        let origins = Restores(&self.0.bundles.namespaces).origins().await.map_err(of_catalog)?;
+        Ok(Unfinished { origins })
     }
 
     /// The bundles and the records of a namespace. Both are empty if it does not exist.

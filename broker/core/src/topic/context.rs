@@ -16,6 +16,7 @@ use crate::unloaded_stats::UnloadedStats;
 use geminga_broker_catalog::{BackupHolds, Namespaces};
 use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::{Clock, Mono};
+use geminga_common::ids::LedgerId;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metrics::LatencyHistogram;
 use geminga_common::names::TopicName;
@@ -53,6 +54,8 @@ pub(crate) struct TopicContext {
     pub(crate) conversions: ConversionCache,
     pub(crate) replication: Option<Arc<dyn replicator::Transport>>,
     pub(crate) level: Arc<LevelWatch>,
+    /// The highest ledger id from before the last accepted metadata rollback.
+    pub(crate) rollback_boundary: Option<LedgerId>,
     /// Set when the core starts, because it needs the table of topics.
     pub(crate) transaction_transport: OnceLock<Box<dyn Transport>>,
     pub(crate) recorded_commits: RecordedCommits,

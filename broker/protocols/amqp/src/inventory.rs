@@ -6,8 +6,8 @@ use crate::topology::{Binding, Destination, QueueEntry, Request, Topology};
 use crate::vhost::{Vhost, Vhosts};
 use futures::future::{BoxFuture, join_all};
 use geminga_broker_catalog::inventory::{AmqpBinding, AmqpExchange, AmqpQueue};
-use geminga_broker_core::TopicError;
 use geminga_broker_core::inventory::{Page, Source};
+use geminga_broker_core::{Core, TopicError};
 use geminga_broker_queue::DeleteIf;
 use geminga_common::names::NamespaceName;
 use std::time::Duration;
@@ -18,8 +18,12 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Answer<'a, T> = BoxFuture<'a, Result<T, TopicError>>;
 
-fn answer<'a, T>(request: impl Future<Output = Result<T, Exception>> + Send + 'a) -> Answer<'a, T> {
-    Box::pin(async { Ok(timeout(REQUEST_TIMEOUT, request).await.map_err(|_| TopicError::NotReady)??) })
+fn answer<'a, T: 'a>(
+    core: &Core,
+    request: impl Future<Output = Result<T, Exception>> + Send + 'a,
+) -> Answer<'a, T> {
+    let request = core.storage_timer().timeout(REQUEST_TIMEOUT, request);
+    Box::pin(async { Ok(request.await.map_err(|_| TopicError::NotReady)??) })
 }
 
 async fn describe_queue(vhost: &Vhost, entry: &QueueEntry) -> AmqpQueue {
@@ -63,7 +67,7 @@ fn list_exchanges(topology: &Topology, page: Page) -> Vec<AmqpExchange> {
 impl Source<AmqpQueue> for Vhosts {
     fn list<'a>(&'a self, namespace: &'a NamespaceName, page: Page) -> Answer<'a, Vec<AmqpQueue>> {
         let vhost = self.open(namespace);
-        answer(async move {
+        answer(&self.core, async move {
             let select = |it: &Topology| {
                 Ok(it.queues.range(page.from..).take(page.limit).map(|it| it.1.clone()).collect())
             };
@@ -74,7 +78,7 @@ impl Source<AmqpQueue> for Vhosts {
 
     fn delete<'a>(&'a self, namespace: &'a NamespaceName, name: &'a str) -> Answer<'a, bool> {
         let vhost = self.open(namespace);
-        answer(async move {
+        answer(&self.core, async move {
             let Some(entry) = vhost.find(name).await? else { return Ok(false) };
             vhost.delete(&entry, DeleteIf::default(), 0).await.map(|_| true)
         })
@@ -84,12 +88,15 @@ impl Source<AmqpQueue> for Vhosts {
 impl Source<AmqpExchange> for Vhosts {
     fn list<'a>(&'a self, namespace: &'a NamespaceName, page: Page) -> Answer<'a, Vec<AmqpExchange>> {
         let vhost = self.open(namespace);
-        answer(async move { vhost.topology.read(|topology| Ok(list_exchanges(topology, page))).await })
+        answer(
+            &self.core,
+            async move { vhost.topology.read(|topology| Ok(list_exchanges(topology, page))).await },
+        )
     }
 
     fn delete<'a>(&'a self, namespace: &'a NamespaceName, name: &'a str) -> Answer<'a, bool> {
         let vhost = self.open(namespace);
-        answer(async move {
+        answer(&self.core, async move {
             let exists = vhost.topology.read(|topology| Ok(topology.exchanges.contains_key(name))).await?;
             if exists {
                 vhost

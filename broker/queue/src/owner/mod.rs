@@ -27,3 +27,4 @@ mod writer;
 
 pub(crate) use placement::key_of;
 pub(crate) use registry::Owners;
+pub use ttls::declared_ttl;

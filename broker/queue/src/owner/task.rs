@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::future::OptionFuture;
 use geminga_broker_core::Core;
 use geminga_broker_core::home::Home;
+use geminga_broker_core::slow_store::EXTENDED_MAX;
 use geminga_broker_dispatch::work::{ConsumerId, Demand, Stats};
 use geminga_common::clock::Mono;
 use geminga_common::metadata::cluster_level::Level;
@@ -28,6 +29,15 @@ pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 /// How long a requested deletion waits for the dead letters, whose target may keep refusing them.
 const DEAD_LETTER_WAIT: Duration = Duration::from_secs(10);
+
+/// A request to delete the queue, which waits for its dead letters.
+struct Deletion {
+    /// The ids of its link and its call.
+    key: (u64, u64),
+    condition: DeleteIf,
+    asked_at: Mono,
+    deadline: Mono,
+}
 /// How long a queue that seems idle waits for its appends, and one that is due for its dead letters.
 const FLUSH_WAIT: Duration = Duration::from_millis(100);
 
@@ -77,7 +87,7 @@ pub(super) struct Task<'a> {
     /// The messages and bytes that were admitted and may not be in the backlog yet.
     admitted: (u64, u64),
     /// The `delete` calls that wait for dead letters, with their deadlines.
-    deletions: VecDeque<((u64, u64), DeleteIf, Mono)>,
+    deletions: VecDeque<Deletion>,
     /// When the queue is deleted unless it has a consumer.
     delete_at: Mono,
     /// Consumers may be reconnecting, so the queue does not delete itself before this time.
@@ -220,7 +230,7 @@ impl<'a> Task<'a> {
         let deletion = self.consumers.is_empty().then_some(self.delete_at.max(self.keep_until));
         deletion
             .into_iter()
-            .chain(self.deletions.front().map(|it| it.2))
+            .chain(self.deletions.front().map(|it| it.deadline))
             .fold(self.next_maintenance(), Mono::min)
     }
 
@@ -412,7 +422,13 @@ impl<'a> Task<'a> {
                 answer(Ok(before));
             }
             Call::Delete(condition) => {
-                self.deletions.push_back((key, condition, self.now() + DEAD_LETTER_WAIT));
+                let asked_at = self.now();
+                self.deletions.push_back(Deletion {
+                    key,
+                    condition,
+                    asked_at,
+                    deadline: asked_at + DEAD_LETTER_WAIT,
+                });
                 self.answer_deletions().await?;
             }
         }
@@ -420,13 +436,20 @@ impl<'a> Task<'a> {
     }
 
     async fn answer_deletions(&mut self) -> Result<(), QueueError> {
-        while let Some(&((link, id), condition, deadline)) = self.deletions.front() {
+        while let Some(&Deletion { key: (link, id), condition, asked_at, deadline }) = self.deletions.front()
+        {
             let stats = self.stats().await?;
             let result = if condition.unused && stats.consumers > 0 {
                 Err(QueueError::InUse)
             } else if condition.empty && stats.ready > 0 {
                 Err(QueueError::NotEmpty)
             } else if stats.dying > 0 && self.now() < deadline {
+                break;
+            } else if stats.dying > 0
+                && deadline < asked_at + EXTENDED_MAX
+                && self.core.storage_timer().is_store_slow()
+            {
+                self.deletions[0].deadline = self.now() + DEAD_LETTER_WAIT;
                 break;
             } else {
                 Box::pin(self.delete()).await?;

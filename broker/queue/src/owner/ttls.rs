@@ -3,15 +3,23 @@
 use crate::types::Settings;
 use bytes::{Buf as _, Bytes};
 use geminga_broker_core::TopicError;
+use geminga_broker_core::format::DeclaredTtl;
 use geminga_broker_core::table::Rows;
 use geminga_broker_core::topic::DerivedState;
 use geminga_broker_dispatch::work::NEVER;
 
 /// The row has the current value, then the earlier ones with their ends, all as big-endian `u64`. Only a queue that has
-/// had a policy for its time to live has it.
+/// had a policy for its time to live, or was restored with its expired messages, has it.
 const KEY: Bytes = Bytes::from_static(b"ttls");
 /// Older messages get the oldest of these.
 const EARLIER_MAX: usize = 16;
+
+/// The TTL that removes a queue's messages. A stream's limit is its topic's retention, and dead letters live on.
+#[must_use]
+pub fn declared_ttl(settings: &Settings) -> Option<DeclaredTtl> {
+    let ms = settings.message_ttl_ms.filter(|_| !settings.is_stream && !settings.dead_letters)?;
+    Some(DeclaredTtl { ms, exemption: (KEY, Bytes::copy_from_slice(&NEVER.to_be_bytes())) })
+}
 
 pub(super) struct Ttls {
     current: u64,

@@ -21,6 +21,7 @@ pub use error::SubjectError;
 pub use parsed::serialized;
 pub(crate) use parsed::with_parsed;
 pub use queries::Selector;
+pub(crate) use records::State;
 pub use records::{Compatibility, Format, Mode, Reference, Schema, Settings, Version};
 pub use registration::Imported;
 pub use store::Subjects;

@@ -139,9 +139,9 @@ impl Subject {
 
 /// The record of a namespace. Every change rewrites it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct State {
+pub(crate) struct State {
     /// The highest id that was ever used.
-    pub(super) last_id: u32,
+    pub(crate) last_id: u32,
     /// An estimate of the size of all records.
     pub(super) bytes: u64,
     pub(super) settings: Settings,

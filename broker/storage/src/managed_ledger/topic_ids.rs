@@ -5,7 +5,7 @@
 //! outcome.
 
 use super::record::{RecordError, decode_counter, encode_counter};
-use geminga_bookie_client::registry::rollback_detection::SKIPPED_IDS;
+use geminga_bookie_client::registry::rollback_detection::id_after_rollback;
 use geminga_common::ids::TopicId;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome};
@@ -69,9 +69,9 @@ pub async fn raise(meta: &dyn MetadataStore, keys: &Keys, above: TopicId) -> Res
 
 /// Skips a large range of ids after metadata is restored from a backup, so that ids issued since the backup
 /// are not reused. No broker may be running.
-pub async fn pass_over(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RaiseError> {
+pub async fn pass_over(meta: &dyn MetadataStore, keys: &Keys, wall_ms: u64) -> Result<(), RaiseError> {
     let (last, _) = counter(meta, &keys.topic_ids()).await?;
-    raise(meta, keys, TopicId(last.saturating_add(SKIPPED_IDS))).await
+    raise(meta, keys, TopicId(id_after_rollback(last, wall_ms))).await
 }
 
 /// Reads the last reserved topic id. Also returns a transaction condition that the counter is still

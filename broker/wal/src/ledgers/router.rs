@@ -116,6 +116,12 @@ impl Router {
         })
     }
 
+    /// The highest ledger id from before the last accepted metadata rollback.
+    #[must_use]
+    pub fn rollback_boundary(&self) -> Option<LedgerId> {
+        self.cx.host.rolled_back
+    }
+
     /// Whether this process uses a log whose store is slow, but answers.
     #[must_use]
     pub fn is_slow(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Scripted cases for request counts, progress and damage, with 100 ms for each request.
 
-use super::actors::{append, create_ledger};
+use super::actors::{append, create_ledger, finish};
 use super::world::{World, small_config};
 use crate::error::Fenced;
 use crate::objects::Objects;
@@ -129,4 +129,21 @@ async fn a_damaged_object_is_reported_and_never_ends_a_ledger() {
         recover(&world.deps(), wal.id()).await.unwrap().read(LEDGER, EntryId(0)..=EntryId(2), 0).await,
         Err(WalError::Corrupt(segment))
     );
+}
+
+/// Stops the writer between the commit of a flush and its answer, which random runs rarely do. Returns the violation.
+pub(super) async fn stop_during_a_commit() -> Option<String> {
+    let (world, wal) = start(small_config(), 1).await;
+    append(&world, &wal, LEDGER, 20);
+    while world.record().floor == 0 {
+        elapse(1).await;
+    }
+    wal.stop();
+    finish(&world, wal.id()).await;
+    world.state.lock().report.violation.take()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_misses_the_answer_to_its_commit_keeps_those_segments() {
+    assert_eq!(stop_during_a_commit().await, None);
 }

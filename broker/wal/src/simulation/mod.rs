@@ -73,11 +73,10 @@ fn all_injected_bugs_are_detected() {
         (SkipNumber, 0),
         (TrustConflict, 0),
         (FloorPastUnflushed, 0),
-        (FlushDuringRecovery, 5),
-        (AdvanceAfterConflict, 15),
+        (FlushDuringRecovery, 11),
+        (AdvanceAfterConflict, 32),
         (SharedNames, 24),
-        (KeepLostResult, 85),
-        (AbandonCommitted, 793),
+        (KeepLostResult, 233),
         (SweepSeal, 25),
         (NoFirstManifest, 0),
         (ManifestDeletedLast, 0),
@@ -91,4 +90,7 @@ fn all_injected_bugs_are_detected() {
         eprintln!("{bug:?}: {found:?}");
         assert!(found.is_some(), "{bug:?} was not detected");
     }
+    let _injected = geminga_common::museum::inject(AbandonCommitted);
+    let violation = in_simulated_time(cases::stop_during_a_commit());
+    assert!(violation.as_ref().is_some_and(|text| text.starts_with("lost")), "{violation:?}");
 }

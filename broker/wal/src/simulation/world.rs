@@ -119,6 +119,8 @@ pub(super) fn small_config() -> Config {
         segment_bytes: 1200,
         run_bytes: 500,
         short_bytes: 900,
+        // Claims expire between their renewals, so that recoveries compete.
+        claim_lifetime: Duration::from_millis(300),
         request_lifetime: Duration::from_secs(2),
         settle: Duration::from_millis(LATE_MS_MAX + 100),
         ..Config::default()

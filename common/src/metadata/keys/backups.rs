@@ -37,4 +37,10 @@ impl Keys {
     pub fn restore(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("restore/{namespace}"))
     }
+
+    /// The key prefix of all such reservations.
+    #[must_use]
+    pub fn restores_prefix(&self) -> String {
+        self.at(format_args!("restore/"))
+    }
 }

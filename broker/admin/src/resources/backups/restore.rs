@@ -22,6 +22,8 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(PUT, "/admin/v2/restore/cluster", SuperUser, cluster)
             .streamed()
             .doc("Restore tenants and users (Geminga extension)"),
+        Route::new(GET, "/admin/v2/restore/namespaces", SuperUser, unfinished)
+            .doc("List the unfinished restores (Geminga extension)"),
         Route::new(GET, at(""), SuperUser, status)
             .doc("Get the state of a namespace's restore (Geminga extension)"),
         Route::new(PUT, at(""), SuperUser, begin)
@@ -49,6 +51,10 @@ async fn restore<'a>(rest: &'a Rest, name: &'a NamespaceName) -> RestResult<Rest
 async fn cluster(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {
     let (request, _) = Parts::of(rest, req).next().await?;
     answer(backups(rest).await?.restore_cluster(&request).await)
+}
+
+async fn unfinished(rest: &Rest, _: &Request, (): &()) -> RestResult<Sealed> {
+    answer(backups(rest).await?.unfinished_restores().await)
 }
 
 async fn status(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Sealed> {

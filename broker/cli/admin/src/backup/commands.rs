@@ -197,7 +197,7 @@ impl Verb {
                 let repository = place.open()?;
                 let backups = repository.backups().await?;
                 if let Some(newest) = backups.last().filter(|_| (1..backups.len()).contains(&keep)) {
-                    Verification::of_files(&repository, newest).await?.into_result()?;
+                    Verification::before_pruning(&repository, newest).await?.into_result()?;
                 }
                 let deleted = prune::run(client, &repository, keep).await?;
                 out.done(format_args!("Deleted {}", plural(deleted as u64, "backup")))

@@ -139,7 +139,7 @@ impl<'a> Backup<'a> {
         let count = repository.backups().await?.len();
         let (mut id, mut manifest) = self.take().await?;
         if keep.is_some_and(|keep| count >= keep.get())
-            && !Verification::of_files(repository, &id).await?.is_intact()
+            && !Verification::before_pruning(repository, &id).await?.is_intact()
         {
             note("The new backup has damaged files. Taking it again");
             let damaged = id;
@@ -147,7 +147,7 @@ impl<'a> Backup<'a> {
             (id, manifest) = self.take().await?;
             manifest.copied_bytes += copied_bytes;
             repository.remove_manifest(&damaged).await?;
-            Verification::of_files(repository, &id).await?.into_result()?;
+            Verification::before_pruning(repository, &id).await?.into_result()?;
         }
         if let Some(keep) = keep {
             prune::run(self.client, repository, keep.get()).await?;

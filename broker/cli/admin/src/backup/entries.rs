@@ -42,11 +42,18 @@ pub(super) struct Entries<'a> {
     address: Option<ObjectStore>,
     /// Opened on first use, because it needs credentials.
     offloaded: OnceCell<Arc<dyn BlobStore>>,
+    /// Whether only the footers of offloaded ledgers are read, and their entries left out.
+    skips_offloaded: bool,
 }
 
 impl<'a> Entries<'a> {
     pub(super) fn new(repository: &'a Repository, address: Option<ObjectStore>) -> Self {
-        Self { repository, address, offloaded: OnceCell::new() }
+        Self { repository, address, offloaded: OnceCell::new(), skips_offloaded: false }
+    }
+
+    /// Leaves out the entries of offloaded ledgers, but checks that their objects exist.
+    pub(super) fn without_offloaded(self) -> Self {
+        Self { skips_offloaded: true, ..self }
     }
 
     /// Whether the stream has an entry at this position.
@@ -148,6 +155,9 @@ impl<'a> Entries<'a> {
         };
         let footer =
             persist(|| async { verify::footer(&**blobs, key, ledger, object).await.map_err(failed) }).await?;
+        if self.skips_offloaded {
+            return Ok(ControlFlow::Continue(()));
+        }
         let read = async |rows: &[geminga_offload::format::footer::Row]| {
             let (start, base, mut entries) = (rows[0].offset, object.base(), Vec::new());
             let range = base + start..base + rows[rows.len() - 1].range().end;

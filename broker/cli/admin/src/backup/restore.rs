@@ -3,7 +3,7 @@
 use super::CONCURRENCY;
 use super::brokers::{call, exchange, resource};
 use super::commands::{Place, Scope, Source};
-use super::deletion::delete;
+use super::deletion::{delete, staged_from};
 use super::entries::Entries;
 use super::expiry::Expiry;
 use super::point_in_time::{Hidden, PointInTime};
@@ -95,6 +95,10 @@ impl Target {
         resource("restore", &self.name, None)
     }
 
+    fn is_unfinished(&self) -> bool {
+        self.status.unfinished.is_some() || self.status.finished.as_deref() == Some(CANCELLED)
+    }
+
     fn is_staged(&self) -> bool {
         self.status.unfinished.as_ref() == Some(&self.continues)
     }
@@ -123,26 +127,25 @@ impl Args {
         let old = Some(self.scope.text()).filter(|it| !it.is_empty()).unwrap_or(settings.scope);
         let scopes = (old.as_str(), self.new_scope(&old)?);
         let mut targets = self.targets(client, (settings.id, &id), &manifest, scopes).await?;
+        // The namespaces that were staged from an earlier backup, and are not in this one.
+        let obsolete = staged_from(client, settings.id).await?.into_iter().filter_map(|(name, old)| {
+            let is_in_scope = renamed(&old, scopes) == Some(name.to_string());
+            (is_in_scope && !manifest.cluster.namespaces.contains(&old)).then_some(name)
+        });
+        let obsolete: Vec<_> = obsolete.collect();
+        let is_tenant =
+            manifest.cluster.records.iter().any(|it| it.kind() == RecordKind::Tenant && it.name == scopes.0);
+        if targets.is_empty() && !is_tenant && (obsolete.is_empty() || !self.abort) {
+            return Err(coded(Code::NOT_FOUND, format_args!("backup {id} does not include {}", scopes.0)));
+        }
         client.learn_brokers().await;
         if self.abort {
-            targets.retain(|it| {
-                it.status.unfinished.is_some() || it.status.finished.as_deref() == Some(CANCELLED)
-            });
-            // A namespace is deleted under its tenant, which a staged restore has not created.
-            if targets
-                .iter()
-                .any(|it| it.status.unfinished.as_ref().is_some_and(|origin| origin.starts_with(STAGED)))
-            {
-                let mut tenants =
-                    RestoreCluster { only_creates_tenants: true, ..self.cluster(&manifest, scopes) };
-                tenants.image.records.retain(|record| record.kind() == RecordKind::Tenant);
-                call::<()>(client, (Method::PUT, &Resource::cluster("restore/cluster")), &tenants).await?;
+            let unfinished = targets.into_iter().filter(Target::is_unfinished).map(|it| it.name);
+            let names: Vec<_> = unfinished.chain(obsolete).collect();
+            for name in &names {
+                delete(client, name).await?;
             }
-            for target in &targets {
-                delete(client, &target.name).await?;
-            }
-            return out
-                .done(format_args!("Deleted {}", plural(targets.len() as u64, "unfinished namespace")));
+            return out.done(format_args!("Deleted {}", plural(names.len() as u64, "unfinished namespace")));
         }
         targets.retain(|it| {
             let is_done = !self.overwrite && it.status.finished.as_ref() == Some(&it.origin);
@@ -184,6 +187,10 @@ impl Args {
             }
         }
         drop(tally);
+        for name in &obsolete {
+            note(format_args!("Deleting the staged namespace {name}, which backup {id} does not include"));
+            delete(client, name).await?;
+        }
         if self.stage {
             let count = plural(targets.len() as u64, "namespace");
             return out.done(format_args!(
@@ -246,11 +253,6 @@ impl Args {
             let origin = if self.stage { continues.clone() } else { format!("{id} {old}{until}") };
             targets.push(Target { nth, name, origin, continues, status });
         }
-        let is_tenant =
-            manifest.cluster.records.iter().any(|it| it.kind() == RecordKind::Tenant && it.name == scopes.0);
-        if targets.is_empty() && !is_tenant {
-            return Err(coded(Code::NOT_FOUND, format_args!("backup {id} does not include {}", scopes.0)));
-        }
         Ok(targets)
     }
 
@@ -263,6 +265,12 @@ impl Args {
         targets: &[Target],
     ) -> Result<u64> {
         let taken: Vec<_> = targets.iter().filter(|it| it.is_taken()).collect();
+        if let Some(Target { name, .. }) = taken.iter().find(|it| self.stage && !it.is_unfinished()) {
+            let text = format_args!(
+                "namespace {name} already exists, and a staged one would take its place. Pass --as, or restore without --stage"
+            );
+            return Err(coded(Code::CONFLICT, text));
+        }
         if let Some(Target { name, status, .. }) = taken.first().filter(|_| !self.overwrite) {
             let state = match &status.unfinished {
                 Some(origin) => format!("has an unfinished restore of {origin}. Pass --abort to delete that"),
@@ -276,7 +284,6 @@ impl Args {
         let mut total = Expiry::default();
         for target in targets {
             let image = entries.repository.namespace(id, target.nth).await?;
-            let image = NamespaceImage { shards: Vec::new(), ..image };
             let request = RestoreNamespace { is_check: true, ..self.request(manifest, target, image) };
             let checked: Checked = call(client, (Method::PUT, &target.resource()), &request).await?;
             if self.keep_expired && !checked.knows_age_limits {

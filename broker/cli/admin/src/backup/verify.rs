@@ -3,14 +3,15 @@
 use super::CONCURRENCY;
 use super::damage::{Damage, split_damage};
 use super::entries::{Batch, Entries};
-use super::repository::{Repository, chunk_name, parse_chunk_name, streams};
+use super::repository::{Repository, chunk_name, open_store, parse_chunk_name, streams};
 use super::tally::Tally;
 use crate::output::note;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use geminga_broker_backup::frames::{HEADER_LEN, after};
-use geminga_broker_backup::image::{Chunk, Stream};
+use geminga_broker_backup::image::{Chunk, ObjectStore, Stream};
 use geminga_common::ids::EntryId;
+use geminga_offload::identity::{InBucket, read_identity};
 use std::ops::ControlFlow;
 
 /// The size of the entries of these namespaces of a backup.
@@ -50,10 +51,21 @@ impl Verification {
         Ok(all)
     }
 
-    /// Checks the files of a whole backup, but not the offloaded objects that they refer to.
-    pub(super) async fn of_files(repository: &Repository, backup: &str) -> Result<Self> {
-        let namespaces: Vec<_> = (0..repository.manifest(backup).await?.cluster.namespaces.len()).collect();
-        Self::of(&Entries::new(repository, None), backup, &namespaces).await
+    /// Checks a backup before the earlier ones are deleted: all its files, and the footers of the objects that they refer to.
+    pub(super) async fn before_pruning(repository: &Repository, backup: &str) -> Result<Self> {
+        let cluster = repository.manifest(backup).await?.cluster;
+        let namespaces: Vec<_> = (0..cluster.namespaces.len()).collect();
+        let refers_to_offloaded = repository.settings().await?.refers_to_offloaded;
+        let mut store = cluster.store.filter(|_| refers_to_offloaded);
+        if let Some(address) = &store
+            && !can_read(address, &cluster.name).await
+        {
+            note(format_args!("Cannot read {} from here, so its objects are not checked", address.url));
+            store = None;
+        }
+        let checked =
+            Self::of(&Entries::new(repository, store).without_offloaded(), backup, &namespaces).await;
+        checked.context("the earlier backups were kept")
     }
 
     async fn of_stream(
@@ -96,6 +108,11 @@ impl Verification {
         last.text += ". Take a new backup, which copies the damaged parts again";
         Err(last.into())
     }
+}
+
+async fn can_read(address: &ObjectStore, cluster: &str) -> bool {
+    let Ok(blobs) = open_store(address.clone()) else { return false };
+    matches!(read_identity(&*blobs, cluster).await, Ok(InBucket::Is(_)))
 }
 
 async fn count_entries(

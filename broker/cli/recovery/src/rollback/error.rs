@@ -21,6 +21,18 @@ pub enum ReconcileError {
     /// The cluster uses an object store, but none is configured.
     #[error("the cluster has an object store. Pass a broker's configuration with offload.url")]
     NoStore,
+    /// A ledger seems to be lost, but may be in the store with this name.
+    #[error(
+        "some of its ledgers may be in the object store {0}, which is not configured. Add that store, or pass \
+         --drop-missing to give them up"
+    )]
+    StoreMissing(String),
+    /// A ledger seems to be lost, but may be in the object with this key.
+    #[error(
+        "some of its ledgers may be in the object {0}, which is corrupt or too new. Restore that object, or pass \
+         --drop-missing to give them up"
+    )]
+    ObjectUnreadable(String),
     /// A bookie has failed.
     #[error(transparent)]
     Bookie(#[from] Unanswered),
@@ -49,7 +61,7 @@ pub enum ReconcileError {
     #[error("cannot read the metadata record {0}")]
     Record(String),
     /// The record with this key has another writer.
-    #[error("the metadata record {0} was changed meanwhile. Stop all brokers")]
+    #[error("another process has changed the metadata record {0}. Stop all brokers")]
     Changed(String),
 }
 
@@ -69,7 +81,8 @@ impl Coded for ReconcileError {
     fn code(&self) -> Code {
         match self {
             Self::Store(error) => error.code(),
-            Self::NoStore => Code::OBJECT_STORE_NOT_CONFIGURED,
+            Self::NoStore | Self::StoreMissing(_) => Code::OBJECT_STORE_NOT_CONFIGURED,
+            Self::ObjectUnreadable(_) => Code::OBJECT_DAMAGED,
             Self::Bookie(_) | Self::Undecided(_) => Code::NOT_ENOUGH_BOOKIES,
             Self::Level(error) => error.code(),
             Self::List(error) => error.code(),

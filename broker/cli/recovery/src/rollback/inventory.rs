@@ -23,12 +23,23 @@ struct ListedObject<'a> {
     size: u64,
 }
 
-/// It leaves out whatever the metadata has scheduled for deletion.
+/// The contents of some of a topic's objects.
+#[derive(Default)]
+pub(super) struct Contents {
+    /// The usable ledgers and views.
+    pub(super) found: Vec<Found>,
+    /// The key of an object that is corrupt or too new.
+    pub(super) unreadable: Option<String>,
+}
+
+/// The objects and the bookies' ledgers, without those that the metadata has scheduled for deletion.
 pub(super) struct Inventory<'a> {
     cluster: &'a str,
     stores: Vec<&'a Store>,
     /// The locations of the stores that were first used after the backup, and that the metadata now names.
     pub(super) adopted: Vec<String>,
+    /// The name of a store that the metadata knows, and the configuration lacks.
+    pub(super) missing_store: Option<String>,
     objects: HashMap<TopicId, Vec<ListedObject<'a>>>,
     attempts: HashSet<AttemptId>,
     ledgers: HashMap<(LedgerKind, TopicId), Vec<LedgerId>>,
@@ -42,13 +53,17 @@ impl<'a> Inventory<'a> {
         locator: Option<&Locator<'_>>,
     ) -> Result<Self, ReconcileError> {
         let keys = Keys::new(cluster);
-        if stores.is_empty() && !meta.list_keys(&keys.object_store(), None, 1).await?.is_empty() {
+        let known = list_all_keys(meta, &keys.object_store()).await?;
+        if stores.is_empty() && !known.is_empty() {
             return Err(ReconcileError::NoStore);
         }
+        let missing =
+            known.iter().find(|it| stores.iter().all(|store| store.name.identity_key(&keys) != it.key));
         let mut this = Self {
             cluster,
             stores: Vec::new(),
             adopted: Vec::new(),
+            missing_store: missing.and_then(|it| it.key.rsplit('/').next()).map(str::to_owned),
             objects: HashMap::new(),
             attempts: HashSet::new(),
             ledgers: HashMap::new(),
@@ -99,27 +114,30 @@ impl<'a> Inventory<'a> {
         self.ledgers.get(&(kind, owner)).map_or(&[], Vec::as_slice)
     }
 
-    /// Reads the usable ledgers and views in the chosen objects of a topic.
+    /// Reads the chosen objects of a topic.
     pub(super) async fn read(
         &self,
         topic: TopicId,
         is_chosen: impl Fn(AttemptId) -> bool,
-    ) -> Result<Vec<Found>, BlobError> {
-        let mut found = Vec::new();
+    ) -> Result<Contents, BlobError> {
+        let mut contents = Contents::default();
         for object in
             self.objects.get(&topic).into_iter().flatten().filter(|object| is_chosen(object.named.attempt))
         {
             let ParsedKey { ledger, attempt, begun_ms, .. } = object.named;
             let key = key::object(self.cluster, begun_ms, topic, ledger, attempt);
             for read in
-                objects::read(object.store, self.cluster, key, object.size, &Options::default()).await?
+                objects::read(object.store, self.cluster, key.clone(), object.size, &Options::default())
+                    .await?
             {
-                if let Read::Found(ledger) = read {
-                    found.push(*ledger);
+                match read {
+                    Read::Found(ledger) => contents.found.push(*ledger),
+                    Read::Unusable(..) => contents.unreadable = Some(key.clone()),
+                    _ => {}
                 }
             }
         }
-        Ok(found)
+        Ok(contents)
     }
 }
 

@@ -60,12 +60,17 @@ impl Coded for AcceptError {
 ///
 /// # Errors
 /// See [`AcceptError`]. Calling it again is safe.
-pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, waiting: &[Waiting]) -> Result<(), AcceptError> {
+pub async fn accept(
+    meta: &dyn MetadataStore,
+    keys: &Keys,
+    waiting: &[Waiting],
+    wall_ms: u64,
+) -> Result<(), AcceptError> {
     require_no_brokers(meta, keys).await?;
     // Skip the topic ids that the rollback may have erased. A new topic with such an id would inherit the
     // erased topic's subscriptions.
-    topic_ids::pass_over(meta, keys).await?;
-    Ok(rollback_detection::accept(meta, keys, waiting).await?)
+    topic_ids::pass_over(meta, keys, wall_ms).await?;
+    Ok(rollback_detection::accept(meta, keys, waiting, wall_ms).await?)
 }
 
 /// Checks that no broker holds a lease.

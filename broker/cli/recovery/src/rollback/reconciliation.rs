@@ -37,6 +37,8 @@ pub struct Reconciliation<'a> {
     pub clock: &'a dyn Clock,
     /// How long obsolete objects are kept, in ms.
     pub grace_ms: u64,
+    /// Whether to remove ledgers that may be in a store that is not configured, or in an unreadable object.
+    pub drops_missing: bool,
     /// A random id for the writes.
     pub op_id: OpId,
 }

@@ -1,6 +1,7 @@
 //! What a topic has stored since the backup: objects of its ledgers, later ledgers, and compacted views.
 
 use super::error::ReconcileError;
+use super::inventory::Contents;
 use super::reconciliation::Context;
 use crate::rebuild::objects::Found;
 use crate::store::blobs_of;
@@ -16,6 +17,8 @@ use std::collections::HashSet;
 pub(super) struct Successors {
     /// The ledgers and views in the objects that the topic's record does not refer to.
     objects: Vec<Found>,
+    /// The key of another such object, which cannot be read.
+    unreadable: Option<String>,
     /// The unlisted side ledgers on bookies, newest first.
     side: Vec<LedgerId>,
     /// The message index after the newest message in a ledger that the topic's record does not list.
@@ -32,7 +35,8 @@ impl Successors {
         let states =
             segments.iter().map(|it| &it.offload).chain(state.side_objects.iter().map(|it| &it.offload));
         let known: HashSet<_> = states.filter_map(|offload| Some(offload.object()?.attempt)).collect();
-        let mut objects = context.inventory.read(state.topic_id, |attempt| !known.contains(&attempt)).await?;
+        let Contents { found: mut objects, unreadable } =
+            context.inventory.read(state.topic_id, |attempt| !known.contains(&attempt)).await?;
         objects.sort_by_key(|found| Reverse(found.epoch));
         let is_later = |id: LedgerId| Some(id) > state.highest_ledger();
         let later = objects.iter().filter(|found| found.view.is_none() && is_later(found.ledger()));
@@ -54,7 +58,16 @@ impl Successors {
             }
         }
         side.sort_unstable();
-        Ok(Self { objects, side: side.into_iter().map(|(_, id)| id).collect(), end })
+        Ok(Self { objects, unreadable, side: side.into_iter().map(|(_, id)| id).collect(), end })
+    }
+
+    /// Fails if a ledger that was not found may be in a place that could not be searched.
+    pub(super) fn require_complete(&self, context: &Context<'_>) -> Result<(), ReconcileError> {
+        match (&context.inventory.missing_store, &self.unreadable) {
+            (Some(name), _) => Err(ReconcileError::StoreMissing(name.clone())),
+            (None, Some(key)) => Err(ReconcileError::ObjectUnreadable(key.clone())),
+            (None, None) => Ok(()),
+        }
     }
 
     /// The objects that hold a ledger, newest owner first.
@@ -106,7 +119,7 @@ impl Successors {
         let copies = state.side_objects.iter().filter(|object| object.kind().is_none());
         let listed: Vec<_> = copies.filter_map(|copy| copy.offload.attempt()).collect();
         let listed = context.inventory.read(state.topic_id, |attempt| listed.contains(&attempt)).await?;
-        let views = listed.iter().chain(&self.objects).filter(|found| found.view.is_some());
+        let views = listed.found.iter().chain(&self.objects).filter(|found| found.view.is_some());
         Ok(views.max_by_key(|view| (view.end, view.last_stamp_ms)).cloned())
     }
 }

@@ -65,12 +65,19 @@ pub(super) async fn reconcile(
         segments,
         quorum: old.segments().last().map(|segment| segment.ledger().quorum),
         deleted: Vec::new(),
+        has_detached: false,
         ops: Vec::new(),
     };
     topic.correct_closed_ledgers().await?;
     let open = topic.correct_open_ledger().await?;
     let has_lost_ledgers = topic.changes.removed > 0 || matches!(open, Open::Deleted);
     let view_end = topic.correct_side(has_lost_ledgers).await?;
+    if (has_lost_ledgers || topic.changes.view == View::Lost) && !context.of.drops_missing {
+        successors.require_complete(context)?;
+    }
+    if topic.changes.removed > 0 {
+        topic.correct_last_entry();
+    }
     // Kafka's groups and the like may have stored positions among the forgotten messages. They would skip new
     // messages with the same indexes. Cursors on a bookie that was rolled back too have no such positions.
     let is_rolled_back = context.of.locator.is_none() && matches!(open, Open::OnBookies(_));
@@ -80,7 +87,7 @@ pub(super) async fn reconcile(
         topic.close(open).await?;
         topic.state.next_index = end;
     }
-    if topic.state == old && topic.changes == TopicChanges::default() {
+    if topic.state == old && topic.changes == TopicChanges::default() && !topic.has_detached {
         remove_other_pages(context, &old).await?;
         return Ok(None);
     }
@@ -108,6 +115,8 @@ struct Correction<'a> {
     quorum: Option<QuorumSpec>,
     /// The closed ledgers that have been deleted from their bookies or write-ahead log. Parts of them may remain.
     deleted: Vec<ClosedLedger>,
+    /// Whether a ledger is only on bookies again.
+    has_detached: bool,
     /// The writes that go with the new record.
     ops: Vec<Op>,
 }
@@ -130,6 +139,12 @@ impl Correction<'_> {
             match &segment.offload {
                 OffloadState::Released(object) if !self.context.inventory.has(object)? => {
                     self.changes.removed += 1
+                }
+                // A standalone server's bookie is rolled back too, so it may have the only copy again.
+                OffloadState::Committed(object, _) if !self.context.inventory.has(object)? => {
+                    segment.offload = OffloadState::Bookies;
+                    self.segments.push(segment);
+                    self.has_detached = true;
                 }
                 _ => self.segments.push(segment),
             }
@@ -212,6 +227,18 @@ impl Correction<'_> {
         if let Some(segment) = segment {
             self.state.last = self.state.last.max(Some(Position::new(segment.id(), segment.last())));
             self.segments.push(segment);
+        }
+    }
+
+    /// A deletion that was in progress may have removed the newest ledgers first. Readers take a topic whose last entry is
+    /// gone for empty.
+    fn correct_last_entry(&mut self) {
+        let has_view = self.state.side.iter().any(|side| side.purpose == Purpose::Compacted)
+            || self.state.side_objects.iter().any(|side| side.kind().is_none());
+        let last = self.segments.last().map(|segment| Position::new(segment.id(), segment.last()));
+        if !has_view && last.is_some() && last < self.state.last {
+            self.state.last = last;
+            self.state.batch = None;
         }
     }
 

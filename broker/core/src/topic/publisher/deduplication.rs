@@ -32,9 +32,23 @@ const RETRY_MS: u64 = 1000;
 enum Phase {
     /// The entries after the snapshot are not applied yet.
     Recovering,
+    /// The snapshot is corrupt or rolled back, so all entries that the topic still has are applied instead.
+    Replacing,
     /// No snapshot is durable yet, so a crash would lose the state.
     Starting,
     Ready,
+}
+
+impl Phase {
+    fn is_reading(&self) -> bool {
+        matches!(self, Self::Recovering | Self::Replacing)
+    }
+}
+
+/// Whether a snapshot covers entries that a metadata rollback has erased. Their producers must be able to send them again.
+fn is_rolled_back(topic: &TopicState, snapshot: Position) -> bool {
+    let end = topic.log.last_confirmed().map(|last| Position::new(last.ledger, last.entry.next()));
+    Some(snapshot.ledger) <= topic.context.rollback_boundary && Some(snapshot) > end
 }
 
 /// The deduplication state of a topic that has it turned on.
@@ -57,12 +71,13 @@ pub(super) struct Deduplication {
 impl Deduplication {
     /// Continues from a stored snapshot, or starts without any known producer.
     pub(super) fn new(topic: &mut TopicState, snapshot: Option<&Bytes>) -> Box<Self> {
-        let (phase, (sequences, position)) = match snapshot.map(|bytes| Sequences::decode(bytes)) {
-            None => (Phase::Starting, (Sequences::default(), topic.log.end())),
-            // All entries that the topic still has replace a corrupt snapshot.
-            Some(decoded) => {
-                (Phase::Recovering, decoded.unwrap_or((Sequences::default(), topic.log.first_position())))
+        let intact = snapshot.and_then(|bytes| Sequences::decode(bytes));
+        let (phase, (sequences, position)) = match intact.filter(|(_, at)| !is_rolled_back(topic, *at)) {
+            Some(decoded) => (Phase::Recovering, decoded),
+            None if snapshot.is_some() => {
+                (Phase::Replacing, (Sequences::default(), topic.log.first_position()))
             }
+            None => (Phase::Starting, (Sequences::default(), topic.log.end())),
         };
         topic.deduplication_hold = Some(position);
         let (saved_ms, waiting) = (topic.wall_ms(), Vec::new());
@@ -126,7 +141,7 @@ impl Deduplication {
         if self.wake_ms(topic).is_none_or(|at_ms| at_ms > topic.wall_ms()) {
             return;
         }
-        if self.phase == Phase::Recovering {
+        if self.phase.is_reading() {
             return self.recover(topic, &store.resume);
         }
         let (position, resume) = (topic.log.end(), store.resume.clone());
@@ -187,9 +202,7 @@ impl Deduplication {
         self.work = Some(topic.spawn_guarded(format!("deduplication of {}", topic.name), async move {
             let result = replay.await;
             resume.run(|publisher, topic| {
-                if let Some(this) =
-                    publisher.deduplication.as_mut().filter(|it| it.phase == Phase::Recovering)
-                {
+                if let Some(this) = publisher.deduplication.as_mut().filter(|it| it.phase.is_reading()) {
                     this.recovered(topic, result);
                 }
             });
@@ -199,7 +212,8 @@ impl Deduplication {
     fn recovered(&mut self, topic: &TopicState, result: Result<(Sequences, u64), TopicError>) {
         self.work = None;
         let result = result.map(|(sequences, entries)| {
-            (self.sequences, self.phase) = (sequences, Phase::Ready);
+            self.sequences = sequences;
+            self.phase = if self.phase == Phase::Replacing { Phase::Starting } else { Phase::Ready };
             self.unsaved = if entries > 0 { SNAPSHOT_AFTER } else { (0, 0) };
         });
         if let Err(error) = &result {

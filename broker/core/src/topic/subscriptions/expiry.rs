@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The property that holds the start of the idle time, in milliseconds since 1970. Users never see it.
-const IDLE_SINCE: &str = "geminga.idleSince";
+pub(crate) const IDLE_SINCE: &str = "geminga.idleSince";
 /// The default subscription of redrives, which release 0.2 creates without [`REDRIVE_PROPERTY`].
 const UNMARKED_REDRIVE: &str = "redrive";
 /// No subscription expires this soon after its topic was loaded, because its consumer may have caused the load.

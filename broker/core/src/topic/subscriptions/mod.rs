@@ -71,7 +71,7 @@ pub(super) use attach::{create_initial, subscribe};
 pub(super) use delivery::Delivery;
 pub(super) use drops::drop_undelivered;
 pub(super) use expiry::Expiry;
-pub(crate) use expiry::expiry_ms;
+pub(crate) use expiry::{IDLE_SINCE, expiry_ms};
 pub(super) use persist::persist_all;
 pub(super) use queries::{last_message, snapshot};
 pub(super) use seek::seek;

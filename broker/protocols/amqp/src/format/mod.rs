@@ -12,9 +12,10 @@ use crate::wire::Fields;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_broker_core::format::{
-    EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal, RestoredNamespace,
+    DeclaredTtl, EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal, RestoredNamespace,
 };
 use geminga_broker_core::table::{Rows, Table};
+use geminga_common::names::{NamespaceName, TopicName};
 
 /// Parses entries that AMQP clients have published.
 pub struct AmqpFormat;
@@ -55,6 +56,15 @@ impl EntryFormat for AmqpFormat {
 
     fn restore_rows(&self, table: Table, rows: &mut Rows, _: &RestoredNamespace) -> bool {
         table != Table::AmqpTopology || crate::topology::adapt_restored(rows).is_some()
+    }
+
+    fn declared_ttls(
+        &self,
+        table: Table,
+        rows: &Rows,
+        namespace: &NamespaceName,
+    ) -> Vec<(TopicName, DeclaredTtl)> {
+        if table == Table::AmqpTopology { crate::topology::queue_ttls(rows, namespace) } else { Vec::new() }
     }
 
     fn decode(&self, payload: &Bytes, _count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {

@@ -10,6 +10,7 @@ use crate::format::{Message, is_death_header, last_death};
 use crate::topology::QueueEntry;
 use bytes::Bytes;
 use geminga_broker_catalog::inventory::{Preview, QueueRedrive, QueuedMessage};
+use geminga_broker_core::Core;
 use geminga_broker_queue::{Delivery, Outcome, QueueError, Receipt, Token};
 use serde_json::Value as Json;
 use std::sync::Arc;
@@ -70,9 +71,9 @@ impl Progress {
     }
 
     /// Removes each message once its copy is stored.
-    async fn confirm(&mut self) -> Result<()> {
+    async fn confirm(&mut self, core: &Core) -> Result<()> {
         for (token, receipt, target) in std::mem::take(&mut self.unconfirmed) {
-            match call(async { Ok::<_, QueueError>(receipt.await) }).await? {
+            match call(core, async { Ok::<_, QueueError>(receipt.await) }).await? {
                 Ok(()) => {
                     token.settle(Outcome::Ack);
                     self.count(&target);
@@ -95,14 +96,14 @@ impl Backlog<'_> {
         let entry = self.0.readable(queue).await?;
         let (handle, mut messages, mut held) = (self.0.vhost.handle(&entry), Vec::new(), Vec::new());
         while messages.len() < limit
-            && let Some((delivery, _)) = call(handle.get()).await?
+            && let Some((delivery, _)) = call(&self.0.core, handle.get()).await?
         {
             messages.push(describe(&delivery));
             held.push(delivery.token);
         }
         drop(held);
         // The next request may reach the queue on another link.
-        call(handle.stats()).await.map(|_| messages)
+        call(&self.0.core, handle.stats()).await.map(|_| messages)
     }
 
     async fn writable(&mut self, name: &str) -> Result<Arc<QueueEntry>> {
@@ -144,10 +145,11 @@ impl Backlog<'_> {
             None => None,
         };
         let (handle, deadline) = (self.0.vhost.handle(&source), clock.mono() + REDRIVE_TIME);
-        let (ready, mut examined, mut progress) = (call(handle.stats()).await?.ready, 0, Progress::default());
+        let (ready, mut examined, mut progress) =
+            (call(&self.0.core, handle.stats()).await?.ready, 0, Progress::default());
         progress.result.remaining = ready;
         while examined < ready.min(limit) && clock.mono() < deadline {
-            let Some((Delivery { payload, token, .. }, _)) = call(handle.get()).await? else {
+            let Some((Delivery { payload, token, .. }, _)) = call(&self.0.core, handle.get()).await? else {
                 progress.result.remaining = 0;
                 break;
             };
@@ -172,16 +174,16 @@ impl Backlog<'_> {
                 }
                 Ok(target) => {
                     let publish = self.0.vhost.handle(&target).publish(restored(&message, clock.wall_ms()));
-                    let receipt = call(async { Ok::<_, QueueError>(publish.await) }).await?;
+                    let receipt = call(&self.0.core, async { Ok::<_, QueueError>(publish.await) }).await?;
                     progress.unconfirmed.push((token, receipt, target));
                 }
             }
             if progress.unconfirmed.len() >= UNCONFIRMED_MAX {
-                progress.confirm().await?;
+                progress.confirm(&self.0.core).await?;
             }
         }
-        progress.confirm().await?;
+        progress.confirm(&self.0.core).await?;
         progress.kept.clear();
-        call(handle.stats()).await.map(|_| progress.result)
+        call(&self.0.core, handle.stats()).await.map(|_| progress.result)
     }
 }

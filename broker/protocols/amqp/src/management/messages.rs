@@ -119,8 +119,11 @@ impl Messages<'_> {
         };
         SizeLimit::of(&self.0.core).check(&message, body.len() as u64)?;
         let (mut targets, mut copies) = (Targets::default(), Vec::new());
-        call(self.0.vhost.topology.read(|it| find_targets(it, &mut self.0.access, &message, &mut targets)))
-            .await?;
+        call(
+            &self.0.core,
+            self.0.vhost.topology.read(|it| find_targets(it, &mut self.0.access, &message, &mut targets)),
+        )
+        .await?;
         let (payload, is_routed) =
             (hide_bcc(&self.0.core, &message).unwrap_or_else(|| message.encode()), !targets.is_empty());
         self.0.vhost.metrics.received.increment();
@@ -137,7 +140,7 @@ impl Messages<'_> {
                 .filter(|it| *it != Err(QueueError::Deleted))
                 .collect::<std::result::Result<(), _>>()
         };
-        call(store).await.map(|()| is_routed)
+        call(&self.0.core, store).await.map(|()| is_routed)
     }
 
     /// Takes up to `count` messages, and settles them as `ackmode` says.
@@ -155,7 +158,7 @@ impl Messages<'_> {
         let handle = self.0.vhost.handle(&entry);
         while (taken.len() as u64) < count
             && bytes < GET_BYTES_MAX
-            && let Some(found) = call(handle.get()).await?
+            && let Some(found) = call(&self.0.core, handle.get()).await?
         {
             bytes += found.0.payload.len() + OVERHEAD;
             taken.push(found);
@@ -165,7 +168,7 @@ impl Messages<'_> {
         self.0.vhost.metrics.sent.add(taken.len() as u64);
         taken.into_iter().for_each(|(delivery, _)| delivery.token.settle(outcome));
         // The next request may reach the queue on another link.
-        let _settled_either_way = call(handle.stats()).await;
+        let _settled_either_way = call(&self.0.core, handle.stats()).await;
         Ok(messages)
     }
 }

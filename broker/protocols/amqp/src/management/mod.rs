@@ -66,8 +66,11 @@ impl<E: Into<Exception>> From<E> for ManagementError {
     }
 }
 
-async fn call<T, E: Into<Exception>>(call: impl Future<Output = std::result::Result<T, E>>) -> Result<T> {
-    Ok(tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(|_| Exception::unavailable())??)
+async fn call<T, E: Into<Exception>>(
+    core: &Core,
+    call: impl Future<Output = std::result::Result<T, E>>,
+) -> Result<T> {
+    Ok(core.storage_timer().timeout(CALL_TIMEOUT, call).await.map_err(|_| Exception::unavailable())??)
 }
 
 fn parse<T: DeserializeOwned>(body: &Json) -> Result<T> {
@@ -182,13 +185,13 @@ impl Management {
     }
 
     async fn read<T>(&self, read: impl FnOnce(&Topology) -> std::result::Result<T, Exception>) -> Result<T> {
-        call(self.vhost.topology.read(read)).await
+        call(&self.core, self.vhost.topology.read(read)).await
     }
 
     /// Returns whether anything has changed.
     async fn change(&self, request: Request) -> Result<bool> {
         self.access.check_change(&request)?;
         let is_new = !self.read(|topology| plan(topology, &request)).await?.is_empty();
-        call(self.vhost.topology.request(request)).await.map(|()| is_new)
+        call(&self.core, self.vhost.topology.request(request)).await.map(|()| is_new)
     }
 }

@@ -38,7 +38,7 @@ impl Policies<'_> {
     async fn change_policy(self, name: &str, request: Request) -> Result<bool> {
         self.0.session.check(Permission::TenantAdmin, &self.0.tenant())?;
         let existed = self.0.read(|topology| Ok(topology.policies.get(name).is_some())).await?;
-        call(self.0.vhost.topology.request(request)).await?;
+        call(&self.0.core, self.0.vhost.topology.request(request)).await?;
         Box::pin(self.0.vhost.reconfigure(|_| true)).await;
         Ok(existed)
     }

@@ -108,7 +108,7 @@ impl Queues<'_> {
             owner: None,
             arguments: arguments(body)?,
         };
-        let existing = call(self.0.vhost.find(name)).await?;
+        let existing = call(&self.0.core, self.0.vhost.find(name)).await?;
         check_queue(
             (&self.0.core, self.0.namespace(), &self.0.access),
             &mut queue,
@@ -117,12 +117,14 @@ impl Queues<'_> {
         )
         .await?;
         self.0.access.check_change(&Request::DeclareQueue(queue.clone()))?;
-        call(self.0.vhost.declare(&queue, 0)).await.map(|(entry, _)| entry.declared.id == queue.id)
+        call(&self.0.core, self.0.vhost.declare(&queue, 0))
+            .await
+            .map(|(entry, _)| entry.declared.id == queue.id)
     }
 
     /// Removes the ready messages, and returns their number.
     pub async fn purge(self, name: &str) -> Result<u64> {
-        call(self.0.vhost.handle(&*self.0.readable(name).await?).purge()).await
+        call(&self.0.core, self.0.vhost.handle(&*self.0.readable(name).await?).purge()).await
     }
 
     /// The number of bindings that lead to a queue, without that of the default exchange.
@@ -141,7 +143,7 @@ impl Queues<'_> {
             topology.queues.get(name).and_then(|it| it.declared.owner).filter(|_| is_admin)
         };
         let entry = self.0.read(|topology| topology.queue(name, user(topology)).cloned()).await?;
-        call(self.0.vhost.delete(&entry, condition, 0)).await.map(drop)
+        call(&self.0.core, self.0.vhost.delete(&entry, condition, 0)).await.map(drop)
     }
 
     /// The names of the topics that hold the virtual host's queues.

@@ -23,7 +23,7 @@ pub(crate) use arguments::{QueueArguments, QueueType, age_ms, consumer_timeout, 
 pub(crate) use equivalence::check_same_queue;
 pub(crate) use hashing::check_hash_arguments;
 pub(crate) use requests::{Request, plan};
-pub(crate) use restored::adapt_restored;
+pub(crate) use restored::{adapt_restored, queue_ttls};
 pub(crate) use routing::{BRIDGE, DELAY, EXTRA_KEYS_MAX, Routed, Targets, delay_ms, route};
 pub(crate) use rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Policy, Queue, Row};
 pub(crate) use state::{QueueEntry, Topology};

@@ -1,7 +1,12 @@
 //! Adapts the declarations from a backup, whose original may run on the same brokers.
 
 use super::rows::{Change, Destination, Row};
+use super::state::{QueueEntry, Topology};
+use crate::names::topic_of;
+use geminga_broker_core::format::DeclaredTtl;
 use geminga_broker_core::table::Rows;
+use geminga_broker_queue::declared_ttl;
+use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::rng::Rng;
 use std::collections::BTreeSet;
 
@@ -26,4 +31,15 @@ pub(crate) fn adapt_restored(rows: &mut Rows) -> Option<()> {
         rows.insert(key, value?);
     }
     Some(())
+}
+
+/// The TTLs that arguments and policies give to the queues with a topic of their own.
+pub(crate) fn queue_ttls(rows: &Rows, namespace: &NamespaceName) -> Vec<(TopicName, DeclaredTtl)> {
+    let topology = Topology::new(rows.values().filter_map(|value| Row::decode(value)).collect());
+    let with_ttl = |queue: &QueueEntry| {
+        let ttl = declared_ttl(&queue.parsed().settings).filter(|_| queue.declared.is_stored())?;
+        let topic = topic_of(namespace, &queue.declared.name);
+        topic.partition_index().is_none().then_some((topic, ttl))
+    };
+    topology.queues.values().filter_map(|queue| with_ttl(queue)).collect()
 }

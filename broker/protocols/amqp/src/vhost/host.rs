@@ -179,7 +179,7 @@ impl Vhost {
             self.topology.latest().queues.values().filter(|it| has_dead_letters(it)).cloned().collect();
         let deletions =
             join_all(queues.iter().map(|it| self.delete(it, DeleteIf::default(), owner.connection)));
-        let _undeclared_either_way = tokio::time::timeout(CLOSE_TIMEOUT, deletions).await;
+        let _undeclared_either_way = self.core.storage_timer().timeout(CLOSE_TIMEOUT, deletions).await;
         self.topology.request(Request::CloseConnection(owner)).await
     }
 

@@ -7,8 +7,8 @@ use crate::message::Message;
 use crate::names::{is_valid_filter, is_valid_name, literal_prefix, matches};
 use futures::future::{BoxFuture, try_join_all};
 use geminga_broker_catalog::inventory::{Preview, RetainedMessage};
-use geminga_broker_core::TopicError;
 use geminga_broker_core::inventory::{Page, Source};
+use geminga_broker_core::{Core, TopicError};
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use std::sync::Arc;
@@ -19,13 +19,15 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 type Answer<'a, T> = BoxFuture<'a, Result<T, TopicError>>;
 
-fn answer<'a, T>(request: impl Future<Output = Result<T, LogError>> + Send + 'a) -> Answer<'a, T> {
+fn answer<'a, T: 'a>(
+    core: &Core,
+    request: impl Future<Output = Result<T, LogError>> + Send + 'a,
+) -> Answer<'a, T> {
+    let request = core.storage_timer().timeout(TIMEOUT, request);
     Box::pin(async {
-        tokio::time::timeout(TIMEOUT, request).await.map_err(|_| TopicError::NotReady)?.map_err(|error| {
-            match error {
-                LogError::Deleted | LogError::Unavailable => TopicError::NotReady,
-                refusal => TopicError::Precondition(format!("{}: {refusal}", Code::PRECONDITION_FAILED)),
-            }
+        request.await.map_err(|_| TopicError::NotReady)?.map_err(|error| match error {
+            LogError::Deleted | LogError::Unavailable => TopicError::NotReady,
+            refusal => TopicError::Precondition(format!("{}: {refusal}", Code::PRECONDITION_FAILED)),
         })
     })
 }
@@ -75,7 +77,7 @@ async fn following(
 
 impl Source<RetainedMessage> for MessageLogs {
     fn list<'a>(&'a self, namespace: &'a NamespaceName, page: Page) -> Answer<'a, Vec<RetainedMessage>> {
-        answer(async move {
+        answer(&self.core, async move {
             let filter = page.filter.as_deref().unwrap_or("#");
             if !is_valid_filter(filter) {
                 return Err(LogError::Refused(format!(
@@ -95,7 +97,7 @@ impl Source<RetainedMessage> for MessageLogs {
 
     /// Publishes an empty retained message, as a client would. Current subscribers receive it.
     fn delete<'a>(&'a self, namespace: &'a NamespaceName, name: &'a str) -> Answer<'a, bool> {
-        answer(async move {
+        answer(&self.core, async move {
             let Some(log) = self.existing(namespace).await? else { return Ok(false) };
             let Some(stored) = find(&log, name).await? else { return Ok(false) };
             let Message { topic, is_system, .. } = stored.message.clone();

@@ -305,6 +305,7 @@ impl Subscriber {
     pub(crate) async fn unsubscribe(&mut self) -> Result<(), Failure> {
         self.partitions.iter().for_each(|partition| partition.outbox.send(Frame::Unsubscribe.into()));
         let mut left = self.partitions.len();
+        let timer = self.gateway.core.storage_timer();
         let answered = async {
             while left > 0
                 && let Some((_, event)) = self.events.next().await
@@ -322,7 +323,7 @@ impl Subscriber {
         };
         let late =
             || Failure::temporary(format!("{}: the subscription was not deleted in time", Code::TIMED_OUT));
-        timeout(ATTACH_TIMEOUT, answered).await.map_err(|_| late())?
+        timer.timeout(ATTACH_TIMEOUT, answered).await.map_err(|_| late())?
     }
 
     /// Passes on the queued acknowledgements, and waits until the owners have removed the consumer.
