@@ -55,6 +55,8 @@ pub(crate) fn large_flush(report: &mut Report) {
     let mut config = crate::config();
     config.write_cache = 16 << 20;
     config.journal_file_size_first = 4 << 20;
+    // Otherwise each of the thousands of reads decodes the large footer again.
+    config.footer_cache = 16 << 20;
     let start = SimDisk::new();
     let mut run = Run::new(start.fork(), config.clone(), 1);
     for ids in (0..5600).collect::<Vec<u64>>().chunks(100) {
