@@ -7,6 +7,7 @@
 //! entry never closes the ledger.
 
 mod diagnostics;
+mod member;
 pub mod resume;
 pub(crate) mod slow_bookies;
 pub mod state;

@@ -22,6 +22,7 @@
 //! counted an ack from it in this fragment. An entry listed in a fence response is durable on that bookie and
 //! counts as written back, so a single-copy ledger needs no write-backs.
 
+use super::member::{EntryStatus, Member, Reply};
 use crate::entry::Entry;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::quorum::SlotSet;
@@ -35,73 +36,6 @@ use std::sync::Arc;
 pub const BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of failed bookies that one recovery attempt replaces.
 const REPLACEMENTS_MAX: u32 = 8;
-
-/// The response to the fence request from the bookie in one slot (ensemble position).
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Reply {
-    /// No response yet.
-    Waiting,
-    /// The bookie returned an error or is unreachable.
-    Unknown,
-    /// This position in the ensemble has no bookie.
-    Vacant,
-    /// The bookie is fenced.
-    Fenced {
-        /// Ranges of ids that the bookie has.
-        present: Vec<IdRange>,
-        /// Ranges of ids whose presence is unknown because of corruption.
-        doubtful: Vec<IdRange>,
-        /// This bookie has the only copy and lost data, and an operator has accepted the loss. See
-        /// [`Tail::loss_accepted`].
-        loss_accepted: bool,
-    },
-}
-
-/// What recovery knows about the bookie in one slot (position) of the ensemble being fenced.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Member {
-    bookie: Option<BookieRef>,
-    reply: Reply,
-    /// Entries that the bookie listed as present but could not return intact.
-    unreadable: BTreeSet<EntryId>,
-}
-
-/// Whether one bookie of the ensemble has a given entry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum EntryStatus {
-    Present,
-    Absent,
-    Unknown,
-}
-
-/// Finds the range that contains `id`. The ranges must be ascending and disjoint, as in [`Tail`]: bookies
-/// merge them, and the gRPC transport rejects any others.
-pub(super) fn range_containing(runs: &[IdRange], id: EntryId) -> Option<&IdRange> {
-    runs.get(runs.partition_point(|run| run.last < id)).filter(|run| run.first <= id)
-}
-
-impl Member {
-    fn status_of(&self, id: EntryId) -> EntryStatus {
-        let within = |runs: &[IdRange]| range_containing(runs, id).is_some();
-        match &self.reply {
-            Reply::Waiting | Reply::Unknown => EntryStatus::Unknown,
-            Reply::Vacant => EntryStatus::Absent,
-            Reply::Fenced { doubtful, .. } if within(doubtful) || self.unreadable.contains(&id) => {
-                EntryStatus::Unknown
-            }
-            Reply::Fenced { present, .. } if within(present) => EntryStatus::Present,
-            Reply::Fenced { loss_accepted: true, .. } => EntryStatus::Unknown,
-            Reply::Fenced { .. } => EntryStatus::Absent,
-        }
-    }
-
-    /// Returns the last id of the consecutive entries that this bookie holds from `id` on, or `id` if it
-    /// lacks it.
-    fn run_end(&self, id: EntryId) -> EntryId {
-        let Reply::Fenced { present, .. } = &self.reply else { return id };
-        range_containing(present, id).map_or(id, |run| run.last)
-    }
-}
 
 /// State of the phase in which recovery writes the entries that it found back to the bookies that lack them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

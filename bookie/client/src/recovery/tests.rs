@@ -1,7 +1,8 @@
 //! Tests of recovery after an accepted loss of the only copy, and of striped ledgers. The simulations in
 //! `exploration` cover the rest of the state machine.
 
-use super::state::{Effect, State, Verdict, range_containing};
+use super::member::range_containing;
+use super::state::{Effect, State, Verdict};
 use crate::entry::{Entry, Header, Kind};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId};

@@ -1,8 +1,9 @@
 //! Tests of the metadata key paths.
 
 use super::*;
-use crate::ids::TopicId;
-use crate::names::Bundles;
+use crate::ids::{BookieId, LedgerId, TopicId};
+use crate::metadata::Record;
+use crate::names::{Bundle, Bundles, topic_hash};
 
 fn topic(text: &str) -> TopicName {
     TopicName::parse(text).unwrap()
