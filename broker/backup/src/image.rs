@@ -228,6 +228,9 @@ pub struct TopicImage {
     /// The source had offloaded the ledgers below this id. Release 0.3 neither writes nor needs it.
     #[prost(uint64, tag = "19")]
     pub offloaded_before: u64,
+    /// When a metadata rollback last removed ledgers from the middle or the end of its log. Zero if none has.
+    #[prost(uint64, tag = "20")]
+    pub gap_ms: u64,
 }
 
 /// A compacted view.
@@ -285,9 +288,12 @@ pub struct Chunk {
     /// The last frame in this chunk or in an earlier one. Release 0.3 neither writes nor needs it.
     #[prost(message, optional, tag = "4")]
     pub last_frame: Option<Fingerprint>,
+    /// [`TopicImage::gap_ms`] when the chunk was written.
+    #[prost(uint64, tag = "5")]
+    pub gap_ms: u64,
 }
 
-/// Identifies a frame. If a topic has the same frame at the same position, it has the same history up to there, because
+/// Identifies a frame. If a topic has the same frame at the same position, no entry before it was replaced, because
 /// an entry's header has its time, its message index and its offset in the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Fingerprint {

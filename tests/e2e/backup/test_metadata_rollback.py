@@ -230,6 +230,25 @@ def test_a_topic_whose_newest_ledger_was_deleted_ends_with_the_one_before(case):
     assert case.numbers(case.name) == [*range(10), 100]
 
 
+def test_the_next_backup_lacks_a_ledger_that_was_removed_from_the_middle(case):
+    case.keep_messages()
+    case.publish(range(15))
+    case.offload()
+    earlier = ledger_objects(case.server.bucket)
+    case.publish(range(15, 25))
+    case.offload()
+    case.server.settle()
+    case.back_up()
+    snapshot = case.server.snapshot()
+    (second,) = ledger_objects(case.server.bucket) - earlier
+    second.unlink()
+    case.server.roll_back(snapshot)
+    case.publish([100])
+    assert case.back_up()["copiedBytes"] > case.back_up()["copiedBytes"] == 0
+    case.restore_copy()
+    assert case.numbers(case.copy) == case.numbers(case.name) == [*range(10), *range(20, 25), 100]
+
+
 def test_a_group_skips_no_new_record(case):
     kafka = case.kafka(case.name)
     topic = kafka.topic()

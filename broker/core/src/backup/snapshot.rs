@@ -260,6 +260,7 @@ fn image(name: &TopicName, state: &State, next_index: u64) -> Result<TopicImage,
         is_protected: state.offloaded_bytes() > 0,
         highest_ledger: state.highest_ledger().map_or(0, |it| it.0),
         offloaded_before: offloaded_before(state).0,
+        gap_ms: state.gap_ms,
         ..TopicImage::default()
     })
 }

@@ -70,6 +70,8 @@ struct StoredTopic {
     layout: Option<StoredLayout>,
     #[prost(uint64, optional, tag = "19")]
     restored_through: Option<u64>,
+    #[prost(uint64, tag = "20")]
+    gap_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -154,6 +156,7 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
         segments,
         layout,
         restored_through: state.restored_through.map(|id| id.0),
+        gap_ms: state.gap_ms,
         open: open.map(|o| StoredOpen { id: o.id.0, first_index: o.first_index.0, created_ms: o.created_ms }),
         next_index: open.map_or(state.next_index.0, |o| o.first_index.0),
         topic_epoch: state.topic_epoch,
@@ -184,6 +187,7 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
     state.topic_epoch = stored.topic_epoch;
     state.terminated = stored.terminated;
     state.restored_through = stored.restored_through.map(LedgerId);
+    state.gap_ms = stored.gap_ms;
     state.next_index = MessageIndex(stored.next_index);
     state.next_ordinal = stored.next_ordinal;
     state.last_stamp_ms = stored.last_stamp_ms;

@@ -139,6 +139,8 @@ pub struct State {
     pub side_objects: Vec<SideObject>,
     /// Set for a restored topic. Its cursors may name ledgers up to this one, so new ledgers need higher ids.
     pub restored_through: Option<LedgerId>,
+    /// When a metadata rollback last removed a ledger after one that stayed, in ms since 1970. Zero if none has.
+    pub gap_ms: u64,
     /// The closed ledgers.
     pub list: LedgerList,
     open: Option<OpenTail>,
@@ -163,6 +165,7 @@ impl State {
             side: Vec::new(),
             side_objects: Vec::new(),
             restored_through: None,
+            gap_ms: 0,
             list: LedgerList::default(),
             open: None,
         }

@@ -69,6 +69,8 @@ pub(super) struct Copy<'a> {
     pub(super) topic: &'a Resource,
     /// With the range of the stream.
     pub(super) read: Read,
+    /// Chunks with another such time may have entries that a rollback has removed since.
+    pub(super) gap_ms: u64,
     pub(super) repository: &'a Repository,
     pub(super) directory: String,
     /// The names of all chunks that are known to be corrupt or missing.
@@ -109,6 +111,8 @@ impl Copy<'_> {
         }
         let reason = if last_position.is_none() {
             "an earlier release has copied it, which kept no proof of its history"
+        } else if run.last.gap_ms != self.gap_ms {
+            "a rollback has removed some of its ledgers"
         } else if run.start > self.start() || !(is_unchanged || self.source_has_last_frame(&run.last).await?)
         {
             "its history differs from the earlier copy"
@@ -171,7 +175,7 @@ impl Copy<'_> {
         if self.read.refers_to_offloaded {
             return Ok(false);
         }
-        let mut head = Run::empty(number, range.start).last;
+        let mut head = Chunk { gap_ms: self.gap_ms, ..Run::empty(number, range.start).last };
         let mut entries = Vec::new();
         while head.end.get() < range.end {
             let (part, found) =
@@ -211,6 +215,7 @@ impl Copy<'_> {
             chunk.lost.splice(0..0, earlier_losses.copied());
             let last_frame = frames::last(body.bytes().clone())?;
             chunk.last_frame = last_frame.as_ref().map(Frame::fingerprint).or(run.last.last_frame);
+            chunk.gap_ms = self.gap_ms;
             let name = chunk_name(&self.directory, run.chunks.end);
             let next = OptionFuture::from(rest(&chunk).map(|read| self.fetch(read)));
             let (is_new, next) = tokio::join!(self.repository.create(&name, &chunk, &body), next);

@@ -290,10 +290,12 @@ impl<'a> Backup<'a> {
     ) -> Result<u64> {
         let resource = resource("backup", namespace, Some(&topic.name));
         let read = Read { topic: topic.id, refers_to_offloaded: topic.is_protected, ..Read::default() };
+        let gap_ms = topic.gap_ms;
         let copy = |stream: &Stream, directory, read| Copy {
             client: self.client,
             topic: &resource,
             read: Read { start: stream.start, end: stream.end, ..read },
+            gap_ms,
             repository: self.repository,
             directory,
             damaged: &existing.damaged,

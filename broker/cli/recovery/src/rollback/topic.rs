@@ -130,7 +130,7 @@ impl Correction<'_> {
                 let found = found.filter(|found| found.segment.closed() == segment.closed());
                 let Some(object) = found.map(|found| found.object).or(segment.offload.object().copied())
                 else {
-                    self.changes.removed += 1;
+                    self.remove_ledger();
                     continue;
                 };
                 segment.offload = OffloadState::Released(object);
@@ -138,7 +138,7 @@ impl Correction<'_> {
             }
             match &segment.offload {
                 OffloadState::Released(object) if !self.context.inventory.has(object)? => {
-                    self.changes.removed += 1
+                    self.remove_ledger()
                 }
                 // A standalone server's bookie is rolled back too, so it may have the only copy again.
                 OffloadState::Committed(object, _) if !self.context.inventory.has(object)? => {
@@ -162,6 +162,14 @@ impl Correction<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Counts a closed ledger that is left out. Unlike trimming, that leaves a gap if an earlier ledger stays.
+    fn remove_ledger(&mut self) {
+        self.changes.removed += 1;
+        if !self.segments.is_empty() {
+            self.state.gap_ms = self.context.of.clock.wall_ms();
+        }
     }
 
     async fn correct_open_ledger(&mut self) -> Result<Open, ReconcileError> {
