@@ -5,6 +5,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from rocketmq import ClientConfiguration, Credentials
+from rocketmq.v5.util import Signature
 
 from benchmarks import remoting as wire
 from benchmarks.remoting import Refused, Remoting
@@ -96,6 +98,15 @@ def test_grpc_verifies_a_signature(secure: Server) -> None:
     send(SECRET)
     with refused("UNAUTHORIZED"):
         send("wrong")
+
+
+def test_the_python_client_names_the_tenant_in_its_key(secure):
+    namespace = secure.create_tenant(unique("shop"))
+    name, _ = new_key(secure, "produce", namespace=namespace)
+    configuration = ClientConfiguration(secure.address, Credentials(f"{namespace.split('/')[0]}/{name}", SECRET), namespace)
+    with Client(secure.address, namespace=namespace) as client:
+        client.headers |= dict(Signature.metadata(configuration, "python"))
+        client.send("orders", b"x")
 
 
 def test_a_deleted_key_ends_its_connections(secure: Server, tmp_path: Path) -> None:

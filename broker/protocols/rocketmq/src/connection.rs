@@ -192,12 +192,19 @@ fn identity(headers: &HeaderMap) -> [&str; 5] {
             fields[field] = str::from_utf8(value.as_bytes()).unwrap_or_default();
         }
     }
-    if !fields[1].is_empty() {
-        let credential = fields[1].split_once("Credential=").map_or("", |(_, rest)| rest);
-        // Some clients append `/region/service` to the access key.
-        fields[1] = credential.split([',', '/']).next().unwrap_or_default();
-    }
+    fields[1] = access_key(fields[1]);
     fields
+}
+
+/// The access key in an `authorization` header. It may start with `TENANT/`, and some clients append `/region/service`.
+fn access_key(header: &str) -> &str {
+    let credential = header.split_once("Credential=").map_or("", |(_, rest)| rest);
+    let credential = credential.split(',').next().unwrap_or_default();
+    let mut parts = credential.rsplitn(3, '/');
+    let service = parts.next().unwrap_or_default();
+    // The password in `user:password` may have slashes too.
+    let has_suffix = service.eq_ignore_ascii_case("rocketmq") || !credential.contains(':');
+    parts.nth(1).filter(|_| has_suffix).unwrap_or(credential)
 }
 
 #[cfg(test)]
@@ -206,11 +213,15 @@ mod tests {
 
     #[test]
     fn the_access_key_is_taken_from_the_signature_header() {
-        for credential in ["ey.a.b", "ey.a.b//Rocketmq"] {
+        let with_suffixes =
+            |key| ["", "//Rocketmq", "/eu/RocketMQ"].map(|suffix| (key, format!("{key}{suffix}")));
+        for (key, credential) in
+            ["ey.a.b", "shop/key", "shop/alice:pass/word"].into_iter().flat_map(with_suffixes)
+        {
             let value =
                 format!("MQv2-HMAC-SHA1 Credential={credential}, SignedHeaders=x-mq-date-time, Signature=00");
             let headers = HeaderMap::from_iter([(hyper::header::AUTHORIZATION, value.try_into().unwrap())]);
-            assert_eq!(identity(&headers), ["", "ey.a.b", "", "", ""]);
+            assert_eq!(identity(&headers), ["", key, "", "", ""]);
         }
     }
 }
