@@ -6,7 +6,7 @@ use crate::principal::Principal;
 use crate::subject::Subject;
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_catalog::acls::{Acl, CLUSTER_NAME, Operation, ResourceType, Verdict};
-use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, is_published_later};
+use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, holds_waiting_messages};
 use geminga_common::names::NamespaceName;
 use std::collections::BTreeSet;
 
@@ -89,7 +89,7 @@ impl Authorizer {
 /// Decides for a role that is not an administrator.
 fn is_granted(access: NamespaceAccess<'_>, permission: Permission, resource: &Resource) -> bool {
     match (permission, resource.topic()) {
-        (_, Some(topic)) if is_published_later(topic) => false,
+        (_, Some(topic)) if holds_waiting_messages(topic) => false,
         (Permission::Undenied(operation), Some(topic)) => {
             let group = resource
                 .subscription()

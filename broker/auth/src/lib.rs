@@ -46,9 +46,10 @@ pub use authenticator::{AuthError, Authenticator, Credentials, Identity};
 pub use authorizer::Roles;
 pub use config::Config;
 pub use gate::{Forbidden, Gate, Security};
+pub use geminga_broker_catalog::{user_of_role, user_role};
 pub use permission::{
     ALL_POLICIES, NamespaceOperation, Permission, PolicyOperation, Resource, TopicOperation,
 };
 pub use principal::{Principal, check_role_name};
 pub use token::revocation;
-pub use users::{check_user_name, is_deleted_user, signed_credentials, user_of_role, user_role};
+pub use users::{check_user_name, is_deleted_user, signed_credentials};

@@ -83,6 +83,13 @@ pub fn from_password(password: &[u8]) -> [(ScramMechanism, ScramCredential); 2] 
         .map(|mechanism| (mechanism, hash(mechanism, password, &random::<SALT_BYTES>(), OWN_ITERATIONS)))
 }
 
+/// The credential of a user who has no password. A login takes as long as with a wrong password.
+#[must_use]
+pub fn without_password() -> (ScramMechanism, ScramCredential) {
+    let mechanism = ScramMechanism::Sha256;
+    (mechanism, of_unknown_user(mechanism, &STANDARD.encode(random::<SALT_BYTES>())))
+}
+
 /// Hashes RabbitMQ's hash of a password, which is a salt of four bytes and the digest of the salt and the password.
 /// `None` unless it has the length of SHA-256 or SHA-512. It takes milliseconds.
 #[must_use]

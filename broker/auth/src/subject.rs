@@ -1,7 +1,7 @@
 //! The names under which grants and ACLs can refer to a role.
 
-use crate::users::user_of_role;
 use geminga_broker_catalog::acls::{Acl, WILDCARD};
+use geminga_broker_catalog::user_of_role;
 use geminga_common::names::TenantName;
 use std::collections::BTreeSet;
 
@@ -37,6 +37,8 @@ impl<'a> Subject<'a> {
     pub(crate) fn is_named_by(self, acl: &Acl) -> bool {
         if acl.role == WILDCARD {
             acl.deny || !self.is_of_other_tenant
+        } else if let Some(tenant) = acl.tenant_of_users() {
+            user_of_role(self.role).is_some_and(|(own, _)| own == tenant)
         } else {
             self.names().any(|it| it == acl.role)
         }

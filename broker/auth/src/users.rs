@@ -7,23 +7,10 @@ use crate::access_keys::{AccessKey, WRONG_SIGNATURE};
 use crate::hashing::{self, Hashing};
 use crate::secrecy::WRONG_PASSWORD;
 use crate::{AuthError, Authenticator, Credentials, Identity, check_role_name, scram};
-use geminga_broker_catalog::{LoginRecords, Namespaces, ScramMechanism};
+use geminga_broker_catalog::{LoginRecords, Namespaces, ScramMechanism, user_of_role, user_role};
 use geminga_common::names::{NamespaceName, TenantName};
 
-const ROLE_PREFIX: &str = "user:";
 const NAME_BYTES_MAX: usize = 128;
-
-/// The role of a tenant's user.
-#[must_use]
-pub fn user_role(tenant: &TenantName, name: &str) -> String {
-    format!("{ROLE_PREFIX}{tenant}/{name}")
-}
-
-/// The tenant and the name in a user's role.
-#[must_use]
-pub fn user_of_role(role: &str) -> Option<(&str, &str)> {
-    role.strip_prefix(ROLE_PREFIX)?.split_once('/')
-}
 
 /// Whether a role is that of a user who no longer exists.
 #[must_use]

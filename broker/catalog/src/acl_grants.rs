@@ -14,7 +14,7 @@ impl Acl {
     pub fn actions(&self) -> &'static [AuthAction] {
         use AuthAction::{Consume, Produce};
         match (self.resource, self.operation) {
-            _ if self.deny || self.pattern != PatternType::Literal || self.role == WILDCARD => &[],
+            _ if self.deny || self.pattern != PatternType::Literal || !self.is_for_one_role() => &[],
             (ResourceType::Topic, Operation::Read) => &[Consume],
             (ResourceType::Topic, Operation::Write) => &[Produce],
             (ResourceType::Topic, Operation::All) => &[Consume, Produce],

@@ -2,6 +2,7 @@
 //! that only MQTT or AMQP has.
 
 use crate::name_pattern::NamePattern;
+use crate::user_roles::user_of_role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -77,7 +78,7 @@ pub struct Acl {
     pub pattern: PatternType,
     /// The resource's name or prefix.
     pub name: String,
-    /// A role, the name of one of the tenant's users, or `*`.
+    /// A role, the name of one of the tenant's users, `user:TENANT/*` for all users of a tenant, or `*`.
     pub role: String,
     /// The operation.
     pub operation: Operation,
@@ -96,6 +97,18 @@ impl Acl {
             (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs) => !self.deny,
             (own, _) => own == operation,
         }
+    }
+
+    /// The tenant, if this ACL is for all its users.
+    #[must_use]
+    pub fn tenant_of_users(&self) -> Option<&str> {
+        user_of_role(&self.role).filter(|(_, name)| *name == WILDCARD).map(|(tenant, _)| tenant)
+    }
+
+    /// Whether this ACL is for one role, as a grant is.
+    #[must_use]
+    pub fn is_for_one_role(&self) -> bool {
+        self.role != WILDCARD && self.tenant_of_users().is_none()
     }
 
     /// Whether the pattern matches a resource's name.

@@ -6,7 +6,7 @@
 //! | `registry` | [`Namespaces`]: the cached records, and the operations on each kind of record |
 //! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
 //! | [`acls`], [`client_quotas`] | the parts of a namespace's record that Kafka's tools manage |
-//! | `acl_grants` | grants as ACLs, and the reverse |
+//! | `acl_grants`, `user_roles` | grants as ACLs, and the reverse; the roles of the tenants' users |
 //! | [`clusters`] | the names, addresses and credentials of other clusters |
 //! | `creation` | rules for loading and auto-creating topics |
 //! | `listing`, [`reserved`] | topic list hash and pattern filter; the broker's own topics, subscriptions and tables |
@@ -49,6 +49,7 @@ mod tenant_limit;
 mod topic_directory;
 mod topic_lists;
 mod topic_policies;
+mod user_roles;
 
 #[cfg(test)]
 mod tests;
@@ -74,7 +75,9 @@ pub use registry::backup_holds::{BackupHolds, is_in_scope};
 pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
 pub use registry::incarnations::Incarnations;
-pub use registry::login_records::{LoginRecords, RevokedToken, ScramCredential, ScramMechanism, User};
+pub use registry::login_records::{
+    Account, LoginRecords, RevokedToken, ScramCredential, ScramMechanism, User,
+};
 pub use registry::non_persistent::NonPersistentRecords;
 pub use registry::placement_records::{
     IsolationPolicy, PlacementPolicies, PlacementRecords, whole_name_pattern,
@@ -89,3 +92,4 @@ pub use topic_directory::{TopicDescription, TopicDirectory};
 pub use topic_lists::TopicLists;
 pub use topic_lists::{TopicListUpdate, TopicListWatcher};
 pub use topic_policies::{TopicPolicies, TopicRecord};
+pub use user_roles::{user_of_role, user_role};

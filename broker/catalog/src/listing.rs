@@ -1,13 +1,13 @@
 //! The hash of a topic list and the topic pattern filter. Both must match what Pulsar clients compute.
 
-use crate::reserved::{HALF_MESSAGE_TOPIC, is_published_later};
+use crate::reserved::holds_waiting_messages;
 use geminga_common::names::{Domain, TopicName};
 use regex::Regex;
 
 /// Whether clients see a topic in their listings. Pattern consumers must not receive uncommitted or delayed messages.
 #[must_use]
 pub fn is_listed(topic: &TopicName) -> bool {
-    topic.base_local() != HALF_MESSAGE_TOPIC && !is_published_later(topic)
+    !holds_waiting_messages(topic)
 }
 
 /// Which topic domains a listing includes.

@@ -18,7 +18,7 @@ pub const HOLD_SUBSCRIPTION: &str = "__mqtt";
 /// The topic that stores the MQTT messages of a namespace.
 pub const MQTT_TOPIC: &str = "mqtt";
 
-/// The topic in which a namespace's RocketMQ transactions wait for their commit.
+/// The topic in which a namespace's RocketMQ transactions wait for their commit. Only administrators may use it.
 pub const HALF_MESSAGE_TOPIC: &str = "__rocketmq-half";
 
 /// The topic in which the messages of a namespace's delayed exchanges wait. Only administrators may use it.
@@ -43,17 +43,14 @@ pub const PROTOCOL_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION, HOLD_SUBSCRIPTI
 /// Those of [`PROTOCOL_SUBSCRIPTIONS`] that are queues from which clients consume.
 pub const QUEUE_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION];
 
-/// Whether neither a TTL nor a backlog quota applies to a topic. Among half messages, one open transaction would use up
-/// the quota for all, and an expiry would make its commit fail. A delayed message must not expire before it is due.
+/// Whether messages for other topics wait in a topic. The permissions of those topics cannot be applied to it, so only
+/// administrators may use it.
+///
+/// Neither a TTL nor a backlog quota applies to it. Among half messages, one open transaction would use up the quota for
+/// all, and an expiry would make its commit fail. A delayed message must not expire before it is due.
 #[must_use]
-pub fn has_unlimited_backlog(topic: &TopicName) -> bool {
-    topic.base_local() == HALF_MESSAGE_TOPIC || is_published_later(topic)
-}
-
-/// Whether the broker passes a topic's messages on when they are due, without checking a permission.
-#[must_use]
-pub fn is_published_later(topic: &TopicName) -> bool {
-    [DELAYED_TOPIC, TIMER_TOPIC].contains(&topic.base_local())
+pub fn holds_waiting_messages(topic: &TopicName) -> bool {
+    [HALF_MESSAGE_TOPIC, DELAYED_TOPIC, TIMER_TOPIC].contains(&topic.base_local())
 }
 
 /// Deleting the subscription of this name deletes the compacted view, as in Pulsar.

@@ -43,6 +43,7 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::names::NamespaceName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -81,6 +82,7 @@ pub struct Core {
     bridge: Bridge,
     size_limits: SizeLimits,
     in_cluster: bool,
+    metadata_file: Option<PathBuf>,
     /// Notified when a bookie has returned or was decommissioned, so that waiting ledger deletions can finish.
     bookies_settled: Arc<Notify>,
 }
@@ -175,8 +177,15 @@ impl Core {
             is_disk_full: deps.full,
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
             in_cluster: deps.in_cluster,
+            metadata_file: deps.metadata_file,
             bookies_settled: Arc::default(),
         }))
+    }
+
+    /// The file of a standalone server's metadata.
+    #[must_use]
+    pub fn metadata_file(&self) -> Option<&Path> {
+        self.metadata_file.as_deref()
     }
 
     /// The threads for work that must not delay publishers.

@@ -13,6 +13,7 @@ use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::session::Session;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::Tier;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The dependencies of a broker.
@@ -23,6 +24,8 @@ pub struct Deps {
     pub metadata: Arc<dyn MetadataStore>,
     /// The address of the metadata store, for the REST API to show.
     pub metadata_url: String,
+    /// The file of a standalone server's metadata.
+    pub metadata_file: Option<PathBuf>,
     /// The process's lease in the metadata store. The broker ends it after draining.
     pub session: Session,
     /// The client that reads and writes ledgers on bookies. It must write metadata through a
@@ -91,6 +94,7 @@ impl Deps {
             clock,
             metadata,
             metadata_url: "memory:".to_owned(),
+            metadata_file: None,
             session: session.expect("the store grants a lease"),
             ledgers,
             tasks: tasks.clone(),

@@ -85,7 +85,7 @@ pub struct Space {
 
 /// A file system. Calls block, so make them only on disk threads and never on an async worker.
 pub trait Disk: Send + Sync + 'static {
-    /// Creates a directory and its parents; existing ones are fine.
+    /// Creates a directory and its parents, for their owner only. Existing ones stay as they are.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// The names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;

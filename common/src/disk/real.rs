@@ -8,9 +8,9 @@ use super::{ALIGN, Disk, DiskFile, OpenMode, Space};
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, statvfs};
 use rustix::io::Errno;
 use std::any::Any;
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -57,6 +57,11 @@ fn open_flagged(path: &Path, write: bool, flags: u32) -> io::Result<File> {
     OpenOptions::new().read(true).write(write).custom_flags(flags.cast_signed()).open(path)
 }
 
+/// Stored data has messages and secrets, so only its owner may read it.
+fn create_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)
+}
+
 /// Checks that `path`, if it exists, is a regular file. Opening a directory for reading succeeds and the
 /// first read then fails in a way that depends on the file system. Opening a pipe blocks until it has a
 /// writer.
@@ -84,7 +89,7 @@ fn open_direct(path: &Path, write: bool, flags: u32) -> io::Result<File> {
 
 impl Disk for RealDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        named(path, std::fs::create_dir_all(path))
+        named(path, DirBuilder::new().recursive(true).mode(0o700).create(path))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -105,12 +110,8 @@ impl Disk for RealDisk {
         let file = match mode {
             OpenMode::Read => open_flagged(path, false, 0),
             OpenMode::ReadWrite => open_flagged(path, true, 0),
-            OpenMode::CreateNew => OpenOptions::new().read(true).write(true).create_new(true).open(path),
-            OpenMode::CreateDirect => OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .open(path)
-                .and_then(|_| open_direct(path, true, 0)),
+            OpenMode::CreateNew => create_private(path),
+            OpenMode::CreateDirect => create_private(path).and_then(|_| open_direct(path, true, 0)),
             OpenMode::JournalDirect => open_direct(path, true, DSYNC),
             OpenMode::ReadDirect => open_direct(path, false, 0),
         };

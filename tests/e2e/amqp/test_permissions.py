@@ -83,6 +83,53 @@ def test_an_imported_hash_keeps_the_password(administrator: Api) -> None:
     assert statuses == [200, 401, 401]
 
 
+def test_an_empty_hash_turns_off_the_password(administrator):
+    user = administrator.new_user("administrator")
+    assert user.status("GET", "users") == 200
+    administrator("PUT", f"users/{user.user}", {"password_hash": "", "tags": "administrator"})
+    wait_until(lambda: user.status("GET", "users") == 401, "the login fails")
+    assert Api(user.url, "", user.user, "").status("GET", "users") == 401
+    assert administrator("GET", f"users/{user.user}")["tags"] == ["administrator"]
+    administrator("PUT", f"users/{user.user}", {"password": user.password, "tags": "administrator"})
+    assert user.status("GET", "users") == 200
+    assert administrator.status("PUT", f"users/{unique('user')}", {"password_hash": "", "tags": ""}) == 201
+
+
+def test_a_change_of_a_user_keeps_what_it_leaves_out(secure, administrator):
+    user = administrator.new_user("administrator,monitoring")
+    secure.rest("PUT", f"tenants/public/users/{user.user}/accessKeys/{user.user}", {"secret": "secret"})
+    administrator("PUT", f"users/{user.user}", {"password": "new"})
+    user.password = "new"
+    administrator("POST", "definitions", {"users": administrator("GET", "definitions")["users"]})
+    assert user("GET", f"users/{user.user}")["tags"] == ["administrator", "monitoring"]
+    for invalid in ({"tags": 1}, {"password": 1}, {"password_hash": []}):
+        assert administrator.status("PUT", f"users/{user.user}", invalid) == 400
+    administrator("PUT", f"users/{user.user}", {"password_hash": ""})
+    (listed,) = (it for it in secure.rest("GET", "tenants/public/users") if it["name"] == user.user)
+    assert (listed["iterations"], listed["accessKeys"], listed["isAdministrator"]) == ({}, [user.user], True)
+
+
+def test_each_tenant_can_import_the_root_virtual_host(secure, administrator, amqp, channel):
+    secure.create_tenant(tenant := unique("shop"))
+    secure.rest("PUT", f"tenants/{tenant}/users/{tenant}-admin", {"password": "secret"})
+    own, queue = Api(secure.http, secure.address, f"{tenant}/{tenant}-admin", "secret"), channel.queue(durable=True)
+    definitions = {
+        "vhosts": [{"name": "/"}],
+        "users": [{"name": "app", "password": "secret", "tags": []}],
+        "permissions": [ALL | {"user": "app", "vhost": "/"}],
+        "queues": [{"name": queue, "vhost": "/", "durable": True}],
+    }
+    assert own.status("GET", "queues/%2F") == 401
+    own("POST", "definitions", definitions)
+    application = login(amqp, Api(secure.http, secure.address, f"{tenant}/app", "secret"))
+    application.publish(queue, b"own")
+    assert (channel.drain(queue), application.drain(queue)) == ([], [b"own"])
+    assert secure.rest("GET", f"persistent/{tenant}/default") == [f"persistent://{tenant}/default/{queue}"]
+    assert [(it["name"], it["vhost"]) for it in own("GET", "definitions")["queues"]] == [(queue, "/")]
+    own("POST", "definitions", own("GET", "definitions"))
+    assert own.status("PUT", "vhosts/public%2Fdefault") == 401
+
+
 def test_another_tenant_gets_nothing_from_any_route(secure: Server, administrator: Api, channel: Channel) -> None:
     secure.create_tenant(tenant := unique("other"))
     stranger, anonymous = Api(secure.http, "", "token", token(f"{tenant}-admin")), Api(secure.http, "", "nobody", "wrong")

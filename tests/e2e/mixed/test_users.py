@@ -5,15 +5,19 @@ import json
 import socket
 import subprocess
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pika
 import pulsar
 import pytest
+from confluent_kafka.admin import ScramMechanism, UserScramCredentialDeletion
 from pika.exceptions import AMQPError
 
+from e2e.amqp.management import Api
 from e2e.kafka import wire
 from e2e.kafka.clients import Kafka, numbered, sasl_plain
 from e2e.kafka.managed import PASSWORD, is_allowed, scram
@@ -34,8 +38,8 @@ def cli(server: Server, *arguments: str, stdin: str = "") -> str:
     return done.stdout
 
 
-def create_user(server: Server, tenant: str, name: str) -> None:
-    cli(server, "users", "create", tenant, name, "--password-file", "-", stdin=f"{PASSWORD}\r\n")
+def create_user(server: Server, tenant: str, name: str) -> str:
+    return cli(server, "users", "create", tenant, name, "--password-file", "-", stdin=f"{PASSWORD}\r\n")
 
 
 def status(call: Callable[[], object]) -> int:
@@ -130,6 +134,58 @@ def test_a_name_counts_only_in_its_tenant_and_ends_with_it(secure: Server) -> No
     secure.rest("DELETE", f"tenants/{tenant}")
     secure.create_tenant(tenant)
     assert (secure.rest("GET", f"tenants/{tenant}/users"), get(secure, f"{tenant}/admin", "tenants")) == ([], 401)
+
+
+@pytest.mark.parametrize("role", ["eve", "user:{tenant}/eve"])
+@pytest.mark.parametrize("route", ["cli", "rabbitmq", "kafka"])
+def test_a_new_user_does_not_inherit_the_administration_of_its_tenant(secure, route, role):
+    tenant = unique("shop")
+    namespace = secure.create_tenant(tenant)
+    record = secure.rest("GET", f"tenants/{tenant}")
+    secure.rest("POST", f"tenants/{tenant}", record | {"adminRoles": [*record["adminRoles"], role.format(tenant=tenant)]})
+    secure.rest("POST", f"namespaces/{namespace}/permissions/eve", ["consume"])
+    grant = f"read on topic * in {namespace}"
+    assert "It administers the tenant" in create_user(secure, tenant, "eve")
+    assert [user["isAdministrator"] for user in secure.rest("GET", f"tenants/{tenant}/users")] == [True]
+    assert get(secure, f"{tenant}/eve", f"namespaces/{tenant}") == 200
+    if route == "cli":
+        output = cli(secure, "users", "delete", tenant, "eve")
+        assert "no longer administer" in output and grant in output
+    elif route == "rabbitmq":
+        Api(secure.http, "", f"{tenant}/eve", PASSWORD)("DELETE", "users/eve")
+    else:
+        with Kafka(secure.address, **sasl_plain(namespace, token(f"{tenant}-admin"))) as kafka:
+            deletions = [
+                UserScramCredentialDeletion("eve", it) for it in (ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512)
+            ]
+            kafka.admin.alter_user_scram_credentials(deletions)["eve"].result(TIMEOUT_S)
+    assert secure.rest("GET", f"tenants/{tenant}") == record
+    output = create_user(secure, tenant, "eve")
+    assert grant in output and "administers" not in output
+    assert [user["isAdministrator"] for user in secure.rest("GET", f"tenants/{tenant}/users")] == [False]
+    assert [get(secure, f"{tenant}/eve", path) for path in (f"namespaces/{tenant}", f"persistent/{namespace}")] == [403, 200]
+
+
+def test_users_are_created_concurrently(secure):
+    secure.create_tenant(tenant := unique("shop"))
+    with ThreadPoolExecutor(50) as pool:
+        list(pool.map(lambda name: secure.rest("PUT", f"tenants/{tenant}/users/{name}", {"password": PASSWORD}), range(50)))
+    assert len(secure.rest("GET", f"tenants/{tenant}/users")) == 50
+
+
+def test_the_data_is_private_and_doctor_names_an_open_directory(secure):
+    def causes():
+        return [finding["cause"] for finding in secure.rest("GET", "doctor")["findings"]]
+
+    data = Path(secure.data_dir)
+    metadata = data / "metadata.redb"
+    assert [path.stat().st_mode & 0o777 for path in (data, data / "bookie", metadata)] == [0o700, 0o700, 0o600]
+    data.chmod(0o755)
+    assert "data_not_private" not in causes()
+    metadata.chmod(0o644)
+    assert "data_not_private" in causes()
+    data.chmod(0o700)
+    assert "data_not_private" not in causes()
 
 
 def test_one_token_is_revoked_and_the_others_of_its_role_stay_valid(secure: Server) -> None:

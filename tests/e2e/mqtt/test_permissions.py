@@ -12,6 +12,7 @@ import pytest
 from benchmarks import mosquitto
 from harness import tools
 from harness.names import unique
+from harness.security import token
 from harness.server import Server
 from harness.waiting import TIMEOUT_S
 
@@ -128,3 +129,31 @@ def test_a_restricted_device_cannot_read_the_topic_through_pulsar(secure: Server
         for topic in ("mqtt", "mqtt-partition-0"):
             with pytest.raises(pulsar.AuthorizationError):
                 client.subscribe(topic, "s")
+
+
+def test_imported_patterns_leave_out_the_tokens_of_other_tenants(secure, mqtt):
+    namespace = secure.create_tenant(unique("shop"))
+    tenant = namespace.split("/")[0]
+    (secure.root / "patterns.acl").write_text("user gateway\ntopic read status\npattern read devices/%c/commands\n")
+
+    def imported(*flags):
+        arguments = ["acls", "import-mosquitto", namespace, "patterns.acl", "--http", secure.http, "--token-file", "admin.token"]
+        return subprocess.check_output(
+            [secure.binary, "admin", *arguments, *flags], cwd=secure.root, text=True, timeout=TIMEOUT_S
+        )
+
+    def open_rules():
+        return [it["text"] for it in secure.rest("GET", "doctor")["findings"] if it["cause"] == "acl_open_to_all"]
+
+    assert "such as gateway" in imported("--pattern-role=fleet")
+    secure.rest("PUT", f"tenants/{tenant}/users/later", {"password": PASSWORD})
+    for allowed in ((f"{namespace}/later", PASSWORD), (namespace, token("fleet"))):
+        device = mqtt.client(login=allowed)
+        assert device.try_subscribe(f"$share/g/devices/{device.name}/commands") == 1
+    with pytest.raises(Refused):
+        mqtt.client(login=(namespace, token("stranger")))
+    assert not open_rules()
+    assert "leave out" not in imported("--pattern-role=*")
+    mqtt.client(login=(namespace, token("stranger")))
+    (text,) = open_rules()
+    assert namespace in text and "devices/%c/commands" in text

@@ -3,17 +3,20 @@
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
+from urllib.error import HTTPError
 
 import grpc
+import pulsar
 import pytest
 
 from benchmarks.apache_rocketmq import SHORT_RUN_OPTIONS
 from benchmarks.rocketmq_admin import GemingaAdmin
 from benchmarks.rocketmq_client import program
 from harness.names import TOPICS, payloads, unique
+from harness.rest import Admin
 from harness.security import token
 from harness.server import Server
 from harness.waiting import wait_until
@@ -215,3 +218,16 @@ def test_backlog_quota(secure: Server, login: Login) -> None:
         wait_until(lambda: not client.send("orders", bytes(20_000)), "a message is refused")
     secure.rest("POST", "persistent/backlog/main/orders/subscription/group/skip_all")
     wait_until(lambda: can_send(client, "orders"), "a message is accepted again")
+
+
+def test_half_messages_cannot_be_read_past_a_denial(secure, login, topic):
+    login("app").send_half(topic, b"secret")
+    denial = {"resource": "topic", "name": topic, "role": "reader", "operation": "read", "deny": True}
+    secure.rest("POST", "namespaces/public/default/permissions/reader", ["consume"])
+    secure.rest("POST", "namespaces/public/default/acls", [denial])
+    path = "persistent/public/default/__rocketmq-half/examinemessage?initialPosition=latest"
+    with pytest.raises(HTTPError, match="403"):
+        Admin(secure.http, token("reader"))("GET", path)
+    with closing(pulsar.Client(secure.url, authentication=pulsar.AuthenticationToken(token("reader")))) as client:
+        with pytest.raises(pulsar.AuthorizationError):
+            client.create_reader("__rocketmq-half", pulsar.MessageId.earliest)

@@ -83,6 +83,7 @@ async fn deps(id: &str, process: &Arc<Process>, bookies: MemoryBookies) -> Optio
         clock,
         metadata,
         metadata_url: String::new(),
+        metadata_file: None,
         session,
         ledgers: Arc::new(ledgers),
         tasks,

@@ -8,10 +8,12 @@
 //! | `inventory` | AMQP queues and MQTT sessions |
 //! | `links` | the broken links between nodes |
 //! | `write_ahead_log` | a slow or failed object store |
+//! | `access` | rules and files that are open to others |
 //! | `doctor`, `topic_checks` | the checks of the cluster, and of a broker's topics |
 //!
 //! `docs/operations/troubleshooting.md` lists the causes. Their names are part of the REST API.
 
+pub(crate) mod access;
 pub(crate) mod doctor;
 mod facts;
 pub(crate) mod groups;

@@ -93,14 +93,22 @@ async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Di
         Ok(admin.metadata.size().await.map_err(|error| ApiError::Unavailable(error.to_string()))?)
     };
     let scrubs = async { Ok(rest.backend.0.cluster().scrub_reports().await.unwrap_or_default()) };
-    let (brokers, bookies, leader, size, scrubs) =
-        tokio::join!(in_time(brokers), in_time(bookies), in_time(leader), in_time(size), in_time(scrubs));
+    let access = async { Ok(explain::access::findings(rest).await) };
+    let (brokers, bookies, leader, size, scrubs, access) = tokio::join!(
+        in_time(brokers),
+        in_time(bookies),
+        in_time(leader),
+        in_time(size),
+        in_time(scrubs),
+        in_time(access)
+    );
     let members = rest.forwarder.core.peers().all().iter().map(|peer| peer.as_ref().into()).collect();
     let mut findings = explain::links::explain(&rest.balancing.link_reports(), &members);
     // The other reads report a failure of the metadata store.
     let scrubs = scrubs.unwrap_or_default();
     let is_replicated = rest.backend.0.cluster().bookie_admin().is_some();
     findings.extend(explain::scrub::findings(&scrubs, is_replicated, rest.backend.0.clock().wall_ms()));
+    findings.extend(access.unwrap_or_default());
     Ok(Json(doctor::cluster(brokers, bookies, leader, size, findings)))
 }
 

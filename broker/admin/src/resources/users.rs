@@ -7,7 +7,8 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Credentials, Permission, check_user_name, revocation, scram, user_role};
-use geminga_broker_catalog::{RevokedToken, ScramCredential, ScramMechanism, User};
+use geminga_broker_catalog::acls::Acl;
+use geminga_broker_catalog::{Account, RevokedToken, ScramCredential, ScramMechanism, User};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{TenantName, percent_decode};
 use schemars::JsonSchema;
@@ -23,6 +24,7 @@ pub(crate) fn routes() -> Vec<Route> {
     use Permission::{SuperUser, TenantAdmin};
     let (all, one) = ("/admin/v2/tenants/{tenant}/users", "/admin/v2/tenants/{tenant}/users/{name}");
     let key = "/admin/v2/tenants/{tenant}/users/{name}/accessKeys/{id}";
+    let rights = "/admin/v2/tenants/{tenant}/users/{name}/rights";
     let (tokens, token) = ("/admin/v2/revokedTokens", "/admin/v2/revokedTokens/{id}");
     vec![
         Route::new(GET, all, TenantAdmin, list).doc("List the users of a tenant"),
@@ -33,6 +35,8 @@ pub(crate) fn routes() -> Vec<Route> {
             .doc("Replace the password of a user"),
         Route::new(DELETE, one, TenantAdmin, delete).doc("Delete a user, and end its connections"),
         Route::other_methods::<()>(one, TenantAdmin),
+        Route::new(GET, rights, TenantAdmin, list_rights)
+            .doc("List what a user of this name may do in its tenant, whether or not it exists"),
         Route::new(PUT, key, TenantAdmin, set_key)
             .body::<NewSecret>()
             .doc("Add or replace an access key, with which RocketMQ clients sign"),
@@ -55,11 +59,23 @@ struct UserSummary {
     name: String,
     /// Its role. Inside the tenant, grants and ACLs may use the name instead.
     role: String,
+    /// Whether it administers the tenant.
+    is_administrator: bool,
     /// The SCRAM mechanisms for which it has a password, with the rounds of each hash.
     iterations: BTreeMap<ScramMechanism, u32>,
     /// The ids of its access keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     access_keys: Vec<String>,
+}
+
+/// The rights that name a user or its role.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct UserRights {
+    /// Whether it administers the tenant. Deleting the user ends that.
+    is_administrator: bool,
+    /// Its grants and ACLs, by namespace. They outlive the user.
+    acls: BTreeMap<String, Vec<Acl>>,
 }
 
 /// The secret of an access key.
@@ -104,11 +120,33 @@ async fn list(
 ) -> RestResult<Json<Vec<UserSummary>>> {
     let users = rest.namespaces.logins().users(tenant).await?.into_iter().map(|(name, user)| UserSummary {
         role: user_role(tenant, &name),
+        is_administrator: is_administrator(rest, tenant, &name),
         access_keys: user.access_keys.keys().cloned().collect(),
         name,
-        iterations: user.credentials.iter().map(|(mechanism, it)| (*mechanism, it.iterations)).collect(),
+        iterations: user.passwords().map(|(mechanism, it)| (mechanism, it.iterations)).collect(),
     });
     Ok(Json(users.collect()))
+}
+
+pub(super) fn is_administrator(rest: &Rest, tenant: &TenantName, user: &str) -> bool {
+    rest.namespaces.tenant(tenant).is_some_and(|record| record.is_administered_by(tenant, user))
+}
+
+async fn list_rights(
+    rest: &Rest,
+    _: &Request,
+    UserName(tenant, name): &UserName,
+) -> RestResult<Json<UserRights>> {
+    let role = user_role(tenant, name);
+    let mut acls = BTreeMap::new();
+    for namespace in rest.namespaces.namespaces_of(tenant) {
+        let all = rest.namespaces.policies(&namespace).map(|it| it.all_acls()).unwrap_or_default();
+        let own: Vec<_> = all.into_iter().filter(|acl| acl.role == *name || acl.role == role).collect();
+        if !own.is_empty() {
+            acls.insert(namespace.to_string(), own);
+        }
+    }
+    Ok(Json(UserRights { is_administrator: is_administrator(rest, tenant, name), acls }))
 }
 
 async fn hashed(rest: &Rest, req: &Request) -> RestResult<User> {
@@ -139,7 +177,7 @@ pub(super) async fn hash(
 async fn replace(rest: &Rest, UserName(tenant, name): &UserName, must_exist: bool, new: User) -> RestResult {
     super::require_level(rest, Level::ACCESS_CONTROL, "managing users").await?;
     let mut exists = false;
-    let mut change = |user: &mut User| {
+    let mut change = |Account { user, .. }: &mut Account| {
         exists = !user.credentials.is_empty();
         if exists == must_exist {
             user.credentials.clone_from(&new.credentials);
@@ -189,7 +227,8 @@ async fn change_key(
     {
         return Err(RestError::conflict("Another user has this access key"));
     }
-    let mut change = |User { credentials, access_keys: keys, .. }: &mut User| {
+    let mut change = |account: &mut Account| {
+        let User { credentials, access_keys: keys, .. } = &mut account.user;
         result = match &secret {
             _ if credentials.is_empty() => Err(RestError::not_found("User does not exist")),
             None => keys

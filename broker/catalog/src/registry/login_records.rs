@@ -1,13 +1,16 @@
 //! The records of users and of revoked tokens, and the operations on them.
 //!
 //! Creating a user rewrites the tenant's record, and deleting a tenant compares the revision of that record. So no
-//! user outlives its tenant.
+//! user outlives its tenant. Deleting a user removes it from the tenant's administrators in the same transaction.
 
 use super::Namespaces;
 use crate::cas::{self, ATTEMPTS, Step};
 use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
+use crate::policies::Tenant;
 use crate::record_cache::WriteResult;
+use crate::user_roles::user_role;
+use bytes::Bytes;
 use geminga_common::metadata::{Compare, Op, TXN_OPS_MAX, Txn, TxnOutcome};
 use geminga_common::names::{TenantName, percent_decode};
 use schemars::JsonSchema;
@@ -47,6 +50,14 @@ pub struct ScramCredential {
     pub imported_salt: Option<[u8; 4]>,
 }
 
+impl ScramCredential {
+    /// Whether a password matches it. A user without a password has one credential that none matches.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        !self.stored_key.is_empty()
+    }
+}
+
 /// A user of a tenant. It exists while it has a credential.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct User {
@@ -61,6 +72,46 @@ pub struct User {
     /// A keyed digest of a password that has been verified against this version of the record.
     #[serde(skip)]
     pub verified: OnceLock<[u8; 32]>,
+}
+
+impl User {
+    /// The credentials with which it can log in.
+    pub fn passwords(&self) -> impl Iterator<Item = (ScramMechanism, &ScramCredential)> {
+        self.credentials.iter().filter(|(_, it)| it.is_usable()).map(|(mechanism, it)| (*mechanism, it))
+    }
+
+    /// `None` if it does not exist.
+    fn into_stored(mut self) -> Option<Bytes> {
+        if self.passwords().next().is_some() {
+            self.credentials.retain(|_, credential| credential.is_usable());
+        }
+        (!self.credentials.is_empty()).then(|| encode(&self))
+    }
+}
+
+/// A user with its place among the tenant's administrators.
+pub struct Account {
+    /// Its record. A missing user has no credentials, and one that is left without any is deleted.
+    pub user: User,
+    /// Whether the tenant's administrators include its role or its name.
+    pub is_admin: bool,
+}
+
+impl Tenant {
+    /// Whether a user of this tenant administers it.
+    #[must_use]
+    pub fn is_administered_by(&self, tenant: &TenantName, user: &str) -> bool {
+        self.admin_roles.contains(user) || self.admin_roles.contains(&user_role(tenant, user))
+    }
+
+    fn set_administrator(&mut self, tenant: &TenantName, user: &str, is_admin: bool) {
+        let role = user_role(tenant, user);
+        if is_admin {
+            self.admin_roles.insert(role);
+        } else {
+            self.admin_roles.retain(|it| *it != role && it != user);
+        }
+    }
 }
 
 /// A token that is refused although its signature is valid.
@@ -115,8 +166,7 @@ impl LoginRecords<'_> {
         Ok(cache.collect_under(&prefix, named).into_iter().collect())
     }
 
-    /// Changes a user by compare-and-set; `change` may run several times. A missing user has no credentials, and one
-    /// that is left without any is deleted.
+    /// Changes a user by compare-and-set; `change` may run several times.
     ///
     /// # Errors
     /// The tenant does not exist or has too many users, or a metadata error.
@@ -124,40 +174,65 @@ impl LoginRecords<'_> {
         self,
         tenant: &TenantName,
         name: &str,
-        change: &mut (dyn FnMut(&mut User) + Send),
+        change: &mut (dyn FnMut(&mut Account) + Send),
     ) -> Result<(), NamespaceError> {
-        let (store, keys, cache) = (self.0.store(), self.0.keys(), &self.0.caches().users);
-        let (key, tenant_key) = (keys.user(tenant, name), keys.tenant(tenant));
+        let store = self.0.store();
+        let caches = self.0.caches();
+        let key = self.0.keys().user(tenant, name);
+        let tenant_key = self.0.keys().tenant(tenant);
+        let _only_change = self.0.inner.user_locks.lock(tenant).await;
         for _ in 0..ATTEMPTS {
             let owner = store.get(&tenant_key).await?;
             let owner = owner.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
+            let mut record: Tenant = decode(&owner.value)?;
+            let was_admin = record.is_administered_by(tenant, name);
             let found = store.get(&key).await?;
-            let mut user: User = found.as_ref().map(|it| decode(&it.value)).transpose()?.unwrap_or_default();
-            change(&mut user);
-            let value = (!user.credentials.is_empty()).then(|| encode(&user));
-            if value.as_ref() == found.as_ref().map(|it| &it.value) {
+            let user = found.as_ref().map(|it| decode(&it.value)).transpose()?.unwrap_or_default();
+            let mut account = Account { user, is_admin: was_admin };
+            change(&mut account);
+            let value = account.user.into_stored();
+            let is_admin = account.is_admin && value.is_some();
+            let is_same_user = value.as_ref() == found.as_ref().map(|it| &it.value);
+            if is_same_user && (is_admin == was_admin || found.is_none()) {
                 return Ok(());
             }
-            let write = value.clone().map_or_else(|| Op::delete(&key), |value| Op::put(&key, value));
-            let txn = match found {
-                Some(found) => Txn {
-                    compares: vec![Compare::ModRevision(key.clone(), found.mod_revision)],
-                    ops: vec![write],
-                },
-                None if cache.collect_under(&keys.user(tenant, ""), |_, _| Some(())).len() >= USERS_MAX => {
-                    return Err(NamespaceError::Refused("a tenant has at most 10000 users"));
-                }
-                None => Txn {
-                    compares: vec![
-                        Compare::ModRevision(tenant_key.clone(), owner.mod_revision),
-                        Compare::Absent(key.clone()),
-                    ],
-                    ops: vec![Op::put(&tenant_key, owner.value), write],
-                },
+            if found.is_none()
+                && caches.users.collect_under(&self.0.keys().user(tenant, ""), |_, _| Some(())).len()
+                    >= USERS_MAX
+            {
+                return Err(NamespaceError::Refused("a tenant has at most 10000 users"));
+            }
+            let mut txn = Txn {
+                compares: vec![
+                    Compare::ModRevision(tenant_key.clone(), owner.mod_revision),
+                    found.as_ref().map_or_else(
+                        || Compare::Absent(key.clone()),
+                        |found| Compare::ModRevision(key.clone(), found.mod_revision),
+                    ),
+                ],
+                ops: Vec::new(),
             };
-            if let Some(applied) = cas::commit(store, &key, txn, value).await? {
-                cache.apply(&key, applied);
-                self.0.caches().notify();
+            if is_admin != was_admin {
+                record.set_administrator(tenant, name, is_admin);
+            }
+            let tenant_value = if is_admin == was_admin { owner.value } else { encode(&record) };
+            if is_admin != was_admin || found.is_none() {
+                txn.ops.push(Op::put(&tenant_key, tenant_value.clone()));
+            }
+            let applied = if is_same_user {
+                cas::commit(store, &tenant_key, txn, Some(tenant_value))
+                    .await?
+                    .map(|_| WriteResult::Unchanged)
+            } else {
+                txn.ops.push(value.clone().map_or_else(|| Op::delete(&key), |value| Op::put(&key, value)));
+                cas::commit(store, &key, txn, value).await?
+            };
+            if let Some(applied) = applied {
+                caches.users.apply(&key, applied);
+                if is_admin != was_admin {
+                    let _the_watch_follows = caches.tenants.refresh(store, &tenant_key).await;
+                }
+                caches.notify();
                 return Ok(());
             }
         }

@@ -73,6 +73,8 @@ pub(crate) struct Inner {
     pub(crate) limit_locks: KeyedLock,
     /// Locks by topic name, which serialize explicit requests to create a topic.
     pub(crate) creation_locks: KeyedLock,
+    /// Locks by tenant name. Changes of its users would otherwise conflict on the tenant's record.
+    user_locks: KeyedLock,
 }
 
 impl Namespaces {
@@ -88,15 +90,15 @@ impl Namespaces {
         Box::pin(async move {
             let keys = Keys::new(&defaults.cluster);
             let caches = Caches::start(&store, &keys, tasks).await?;
-            let (limit_locks, creation_locks) = (KeyedLock::default(), KeyedLock::default());
             let inner = Arc::new(Inner {
                 store,
                 keys,
                 defaults,
                 caches,
                 sweepers: Mutex::default(),
-                limit_locks,
-                creation_locks,
+                limit_locks: KeyedLock::default(),
+                creation_locks: KeyedLock::default(),
+                user_locks: KeyedLock::default(),
             });
             Ok(Self { inner })
         })
@@ -246,25 +248,11 @@ impl Namespaces {
     /// # Errors
     /// The tenant does not exist, or a metadata error.
     pub async fn update_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
-        self.change_tenant(tenant, &|stored| stored.clone_from(record)).await
-    }
-
-    /// Applies `change` to a tenant's record. It runs again if another broker changed the record in between.
-    ///
-    /// # Errors
-    /// The tenant does not exist, or a metadata error.
-    pub async fn change_tenant(
-        &self,
-        tenant: &TenantName,
-        change: &(dyn Fn(&mut Tenant) + Sync),
-    ) -> Result<(), NamespaceError> {
         let key = self.keys().tenant(tenant);
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
-            let mut record: Tenant = decode(&found.value)?;
-            change(&mut record);
-            let (compares, value) =
-                (vec![Compare::ModRevision(key.clone(), found.mod_revision)], encode(&record));
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            let value = encode(record);
             Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
         })
         .await?;

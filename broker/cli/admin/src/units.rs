@@ -56,6 +56,16 @@ pub(crate) fn text(value: &Value) -> String {
     }
 }
 
+/// The first ten items, and the number of the others.
+pub(crate) fn some_of(all: impl IntoIterator<Item = impl ToString>) -> String {
+    let mut all = all.into_iter();
+    let first = all.by_ref().take(10).map(|item| item.to_string()).collect::<Vec<_>>().join(", ");
+    match all.count() {
+        0 => first,
+        others => format!("{first} and {others} more"),
+    }
+}
+
 /// A cell with the `backlogMessages` of an object. An older server reports only entries.
 pub(crate) fn backlog(value: &Value) -> String {
     let counts = value.get("extended").unwrap_or(value);

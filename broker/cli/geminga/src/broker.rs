@@ -242,6 +242,7 @@ async fn start_broker(
         lowest_entry_limit: Arc::new(registry.lowest_entry_limit()),
         metadata,
         metadata_url: config.metadata.url.clone(),
+        metadata_file: None,
         session: session.clone(),
         ledgers: Arc::new(ledgers),
         tasks: tasks.clone(),

@@ -370,6 +370,7 @@ async fn start_broker(
         lowest_entry_limit: Arc::new(|| None),
         metadata,
         metadata_url: "redb:metadata.redb".to_owned(),
+        metadata_file: Some(process::absolute(&config.data_dir)?.join("metadata.redb")),
         session,
         ledgers: Arc::new(ledgers),
         tasks: tasks.clone(),

@@ -102,7 +102,7 @@ impl PolicyResolver {
             rates: levels.rates(&self.cluster),
             dispatch: levels.dispatch(self.dispatch.clone()),
             backlog: match levels.backlog() {
-                rules if reserved::has_unlimited_backlog(name) => {
+                rules if reserved::holds_waiting_messages(name) => {
                     BacklogRules { ttl_ms: None, size: None, age: None, ..rules }
                 }
                 rules => rules,

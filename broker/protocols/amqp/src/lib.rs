@@ -27,4 +27,5 @@ pub use format::AmqpFormat;
 pub use management::{
     Backlog, Connections, Exchanges, Management, ManagementError, Messages, Policies, QueueDeletion, Queues,
 };
+pub use names::ROOT_PROPERTY;
 pub use server::AmqpServer;

@@ -1,6 +1,7 @@
 //! Reserved names, the namespace of a virtual host, and the topic of a queue.
 
 use geminga_broker_auth::{Principal, user_of_role};
+use geminga_broker_catalog::Namespaces;
 use geminga_broker_catalog::reserved::AMQP_SUBSCRIPTION;
 use geminga_broker_core::escaped_topic;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName};
@@ -11,6 +12,9 @@ use std::sync::LazyLock;
 pub(crate) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 /// The prefix of the queues that stand behind [`REPLY_TO`].
 pub(crate) const REPLY_QUEUE_PREFIX: &str = "amq.rabbitmq.reply-to.";
+
+/// If this property of the namespace `TENANT/default` is `true`, it is the virtual host `/` for the tenant's users.
+pub const ROOT_PROPERTY: &str = "amqp.root-virtual-host";
 
 /// The subscription that holds the messages of a durable queue.
 pub(crate) static SUBSCRIPTION: LazyLock<SubscriptionName> =
@@ -23,16 +27,32 @@ pub(crate) fn home_tenant(principal: &Principal, default: &NamespaceName) -> Ten
     own.unwrap_or_else(|| default.tenant().clone())
 }
 
+/// The namespace that the tenant of a user may make its own `/`. `None` in the tenant of the port's default.
+pub(crate) fn own_root(principal: &Principal, default: &NamespaceName) -> Option<NamespaceName> {
+    let tenant = Some(home_tenant(principal, default)).filter(|tenant| tenant != default.tenant())?;
+    NamespaceName::new(tenant, "default").ok()
+}
+
+/// The namespace that `/` means to a client.
+pub(crate) fn root(catalog: &Namespaces, principal: &Principal, default: &NamespaceName) -> NamespaceName {
+    let is_marked = |namespace: &NamespaceName| {
+        catalog
+            .policies(namespace)
+            .is_some_and(|it| it.properties.get(ROOT_PROPERTY).is_some_and(|it| it == "true"))
+    };
+    own_root(principal, default).filter(is_marked).unwrap_or_else(|| default.clone())
+}
+
 /// Resolves `/`, `namespace` or `tenant/namespace`.
 pub(crate) fn namespace_of(
     virtual_host: &str,
     principal: &Principal,
-    default: &NamespaceName,
+    root: &NamespaceName,
 ) -> Option<NamespaceName> {
     match virtual_host.strip_prefix('/').unwrap_or(virtual_host) {
-        "" => Some(default.clone()),
+        "" => Some(root.clone()),
         name if name.contains('/') => NamespaceName::parse(name).ok(),
-        name => NamespaceName::new(home_tenant(principal, default), name).ok(),
+        name => NamespaceName::new(home_tenant(principal, root), name).ok(),
     }
 }
 

@@ -113,7 +113,7 @@ async fn apply(
                 Ok(())
             };
         }
-        ("vhosts", None) => text("name")?,
+        ("vhosts", None) => return virtual_hosts::store(rest, text("name")?, item).await.map(drop),
         (_, None) => text("vhost")?,
         (_, Some(only)) => only,
     };
@@ -121,7 +121,6 @@ async fn apply(
     check_admin(rest, namespace.tenant()).await?;
     let host = || rest.amqp.manage(&rest.session, namespace);
     match section {
-        "vhosts" => virtual_hosts::store(rest, namespace, item).await.map(drop),
         "permissions" => permissions::store(rest, namespace, text("user")?, item).await.map(drop),
         "policies" => Ok(amqp::Policies(&host().await?).set_policy(text("name")?, item).await.map(drop)?),
         "queues" => Ok(amqp::Queues(&host().await?).declare_queue(text("name")?, item).await.map(drop)?),

@@ -51,10 +51,10 @@ pub(super) fn namespaces(rest: &Rest, req: &Request) -> RestResult<Vec<Namespace
     if req.has_param("vhost") {
         return Ok(vec![namespace(rest, &name(req, "vhost")?).map_err(|_| not_found())?]);
     }
-    let (default, mut all) =
-        (rest.amqp.default_namespace(), rest.namespaces.namespaces_of(&rest.amqp.tenant(&rest.session)));
-    all.retain(|it| *it != default);
-    all.insert(0, default);
+    let root = rest.amqp.root(&rest.session);
+    let mut all = rest.namespaces.namespaces_of(&rest.amqp.tenant(&rest.session));
+    all.retain(|it| *it != root);
+    all.insert(0, root);
     all.retain(|it| rest.namespaces.live_policies(it).is_ok() && rest.amqp.admits(&rest.session, it));
     Ok(all)
 }

@@ -1,6 +1,6 @@
 //! Virtual hosts. Each is a namespace, whose properties hold the description, the tags and the default queue type.
 
-use super::extract::{Hosts, OwnTenant, body, name, namespace, words};
+use super::extract::{Hosts, OwnTenant, body, check_admin, is_admin, name, namespace, words};
 use super::overview::totals;
 use super::replies::{self, Answer, Stored, not_found};
 use super::{queues, route};
@@ -9,10 +9,9 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_amqp::{self as amqp, DEFAULT_TYPE_PROPERTY, Management, QueueDeletion};
+use geminga_broker_amqp::{self as amqp, DEFAULT_TYPE_PROPERTY, Management, QueueDeletion, ROOT_PROPERTY};
 use geminga_broker_catalog::reserved::DELAYED_TOPIC;
 use geminga_broker_catalog::{DomainMode, NamespaceError, Policies};
-use geminga_common::names::NamespaceName;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -59,8 +58,13 @@ async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
     if req.has_param("vhost") { all.pop().map(Json).ok_or_else(not_found) } else { replies::list(req, all) }
 }
 
-/// Returns whether the namespace is new. The caller administers its tenant.
-pub(super) async fn store(rest: &Rest, namespace: &NamespaceName, given: &Value) -> RestResult<bool> {
+/// Returns whether the virtual host is new. A user who may not change the port's `/` makes one for its own tenant.
+pub(super) async fn store(rest: &Rest, name: &str, given: &Value) -> RestResult<bool> {
+    let named = namespace(rest, name)?;
+    let own_root =
+        rest.amqp.own_root(&rest.session).filter(|_| name == "/" && !is_admin(rest, named.tenant()));
+    let namespace = own_root.as_ref().unwrap_or(&named);
+    check_admin(rest, namespace.tenant()).await?;
     let field = |name: &str| given.get(name).unwrap_or(&given["metadata"][name]);
     let kind = field("default_queue_type")
         .as_str()
@@ -85,20 +89,23 @@ pub(super) async fn store(rest: &Rest, namespace: &NamespaceName, given: &Value)
             policies.properties.remove(name);
             policies.properties.extend((!text.is_empty()).then(|| (name.to_owned(), text.to_owned())));
         }
+        if own_root.is_some() {
+            policies.properties.insert(ROOT_PROPERTY.to_owned(), "true".to_owned());
+        }
         Ok(())
     };
     let mut policies = rest.namespaces.initial_policies();
     change(&mut policies)?;
     match rest.namespaces.create_namespace(namespace, &policies).await {
         Err(NamespaceError::NamespaceExists(_)) => {
-            Ok(rest.namespaces.update_policies(namespace, change).await.map(|()| false)?)
+            Ok(rest.namespaces.update_policies(namespace, change).await.map(|()| own_root.is_some())?)
         }
         created => Ok(created.map(|()| true)?),
     }
 }
 
-async fn put(rest: &Rest, req: &Request, _: &OwnTenant) -> RestResult<Stored> {
-    store(rest, &namespace(rest, &name(req, "vhost")?)?, &body(req)?).await.map(Stored::of)
+async fn put(rest: &Rest, req: &Request, _: &()) -> RestResult<Stored> {
+    store(rest, &name(req, "vhost")?, &body(req)?).await.map(Stored::of)
 }
 
 async fn delete(rest: &Rest, req: &Request, _: &OwnTenant) -> RestResult {

@@ -1,14 +1,16 @@
 //! `geminga admin acls`.
 
 use crate::output::{Column, items, table};
+use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
-use crate::units::{plural, text};
+use crate::units::{plural, some_of, text};
 use anyhow::{Context as _, Result};
 use clap::ArgGroup;
 use geminga_common::names::NamespaceName;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 const OPERATIONS: [&str; 9] =
@@ -37,13 +39,54 @@ pub enum Verb {
     #[command(alias = "rm")]
     Remove(Selection),
     /// Add the rules of a Mosquitto ACL file.
-    ImportMosquitto {
-        /// The namespace, as `tenant/namespace`.
-        #[arg(value_parser = NamespaceName::parse)]
-        namespace: NamespaceName,
-        /// The file that Mosquitto's `acl_file` names.
-        file: PathBuf,
-    },
+    ImportMosquitto(Import),
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct Import {
+    /// The namespace, as `tenant/namespace`.
+    #[arg(value_parser = NamespaceName::parse)]
+    namespace: NamespaceName,
+    /// The file that Mosquitto's `acl_file` names.
+    file: PathBuf,
+    /// A role that gets the `pattern` lines, beside the tenant's users. `*` includes the tokens and certificates of all
+    /// tenants. May be repeated.
+    #[arg(long, value_name = "ROLE")]
+    pattern_role: Vec<String>,
+}
+
+impl Import {
+    async fn run(&self, Session { client, out }: &Session) -> Result<()> {
+        let Self { namespace, file, pattern_role } = self;
+        let tenant = namespace.tenant();
+        let text =
+            std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let all_users = format!("user:{tenant}/*");
+        let roles: Vec<_> = pattern_role.iter().chain([&all_users]).map(String::as_str).collect();
+        let mut rules = super::mosquitto::parse(&text, &roles)?;
+        let mut left_out = String::new();
+        if rules.has_patterns && !roles.contains(&"*") {
+            let listed = client.get::<Value>(&Resource::tenant(tenant).at("users")).await;
+            // A role that may only change ACLs cannot list the users.
+            let users = unless(StatusCode::FORBIDDEN, listed)?;
+            let known: BTreeSet<_> =
+                users.iter().flat_map(items).filter_map(|user| user["name"].as_str()).collect();
+            rules.users.retain(|name| users.is_some() && !known.contains(name) && !roles.contains(name));
+            let named = if pattern_role.is_empty() { "" } else { " and the roles that you named" };
+            let examples = if rules.users.is_empty() {
+                String::new()
+            } else {
+                format!(", such as {}", some_of(&rules.users))
+            };
+            left_out = format!(
+                " The patterns allow access only to the users of tenant {tenant}{named}. They leave out other tokens, \
+                 certificates and names in htpasswd_file{examples}. Add those with --pattern-role."
+            );
+        }
+        client.write(Method::POST, &Resource::namespace(namespace).at("acls"), &rules.acls).await?;
+        let count = plural(rules.acls.len() as u64, "ACL");
+        out.done(format_args!("Added {count} to namespace {namespace}.{}{left_out}", rules.skipped.concat()))
+    }
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -52,7 +95,7 @@ pub struct Selection {
     /// The namespace, as `tenant/namespace`.
     #[arg(value_parser = NamespaceName::parse)]
     namespace: NamespaceName,
-    /// A role, a user of the tenant, or `*` for all.
+    /// A role, a user of the tenant, `user:TENANT/*` for all its users, or `*` for all roles.
     role: String,
     /// The operations, separated by commas or spaces.
     #[arg(required = true, value_delimiter = ',', value_parser = OPERATIONS)]
@@ -111,7 +154,8 @@ impl Selection {
 }
 
 impl Verb {
-    pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+    pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
         let path = |namespace| Resource::namespace(namespace).at("acls");
         match &self {
             Self::List { namespace } => out.list(&client.get(&path(namespace)).await?, COLUMNS),
@@ -124,14 +168,7 @@ impl Verb {
                     it.namespace
                 ))
             }
-            Self::ImportMosquitto { namespace, file } => {
-                let text = std::fs::read_to_string(file)
-                    .with_context(|| format!("cannot read {}", file.display()))?;
-                let (acls, skipped) = super::mosquitto::parse(&text)?;
-                client.write(Method::POST, &path(namespace), &acls).await?;
-                let count = plural(acls.len() as u64, "ACL");
-                out.done(format_args!("Added {count} to namespace {namespace}.{}", skipped.concat()))
-            }
+            Self::ImportMosquitto(import) => import.run(session).await,
             Self::Remove(it) => {
                 let removed: Value =
                     client.exchange(Method::POST, &path(&it.namespace).at("remove"), &it.acls()).await?;

@@ -2,10 +2,24 @@
 
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
-/// Returns the ACLs, and a sentence for each rule that is skipped.
-pub(super) fn parse(text: &str) -> Result<(Vec<Value>, Vec<String>)> {
-    let (mut user, mut acls, mut skipped) = (None, Vec::new(), Vec::new());
+/// The contents of an ACL file.
+#[derive(Default)]
+pub(super) struct Rules<'a> {
+    pub(super) acls: Vec<Value>,
+    /// The names in its `user` lines.
+    pub(super) users: BTreeSet<&'a str>,
+    /// Whether a `pattern` line allows something.
+    pub(super) has_patterns: bool,
+    /// A sentence for each rule that is skipped.
+    pub(super) skipped: Vec<String>,
+}
+
+/// A pattern that allows something becomes an ACL for each of `pattern_roles`. One that denies applies to every role.
+pub(super) fn parse<'a>(text: &'a str, pattern_roles: &[&str]) -> Result<Rules<'a>> {
+    let mut rules = Rules::default();
+    let mut user = None;
     for (number, line) in
         (1..).zip(text.lines().map(str::trim)).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
     {
@@ -13,20 +27,26 @@ pub(super) fn parse(text: &str) -> Result<(Vec<Value>, Vec<String>)> {
             line.split_once(' ').map_or((line, ""), |(keyword, rest)| (keyword, rest.trim_start()));
         let (access, filter) =
             rest.split_once(' ').map_or(("readwrite", rest), |(access, it)| (access, it.trim_start()));
-        let role = match (keyword, user) {
+        let deny = access == "deny";
+        let roles = match (keyword, &user) {
             ("user", _) if !rest.is_empty() && rest != "*" => {
                 user = Some(rest);
+                rules.users.insert(rest);
                 continue;
             }
-            ("pattern", _) => "*",
+            ("pattern", _) if deny => &["*"],
+            ("pattern", _) => {
+                rules.has_patterns = true;
+                pattern_roles
+            }
             ("topic", Some(_)) if filter.contains("%c") || filter.contains("%u") => {
                 bail!(
                     "line {number}: %c and %u are always placeholders here. Use `pattern`, or remove the line"
                 )
             }
-            ("topic", Some(user)) => user,
+            ("topic", Some(user)) => std::slice::from_ref(user),
             ("topic", None) => {
-                skipped.push(format!(
+                rules.skipped.push(format!(
                     " Skipped line {number}: it is for anonymous clients, which cannot connect."
                 ));
                 continue;
@@ -40,9 +60,11 @@ pub(super) fn parse(text: &str) -> Result<(Vec<Value>, Vec<String>)> {
             "readwrite" | "deny" => "all",
             _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
         };
-        acls.push(json!({ "resource": "mqtt-topic", "name": filter, "role": role, "operation": operation, "deny": access == "deny" }));
+        rules.acls.extend(roles.iter().map(|role| {
+            json!({ "resource": "mqtt-topic", "name": filter, "role": role, "operation": operation, "deny": deny })
+        }));
     }
-    Ok((acls, skipped))
+    Ok(rules)
 }
 
 #[cfg(test)]
@@ -51,15 +73,21 @@ mod tests {
     use geminga_common::rng::Rng;
 
     #[test]
-    fn a_rule_belongs_to_the_latest_user_and_a_pattern_to_all() {
-        let (acls, skipped) =
-            parse("topic a\n # note\nuser j doe\ntopic read a b/#\ntopic c\npattern deny %c\n").unwrap();
+    fn a_rule_belongs_to_the_latest_user_and_a_pattern_to_the_given_roles() {
+        let text = "topic a\n # note\nuser j doe\ntopic read a b/#\ntopic c\npattern deny %c\npattern %u\n";
+        let Rules { acls, skipped, .. } = parse(text, &["x", "y"]).unwrap();
         let fields = |it: &Value| {
             format!("{} {} {} {}", it["role"], it["operation"], it["name"], it["deny"]).replace('"', "")
         };
         assert_eq!(
             acls.iter().map(fields).collect::<Vec<_>>(),
-            ["j doe read a b/# false", "j doe all c false", "* all %c true"]
+            [
+                "j doe read a b/# false",
+                "j doe all c false",
+                "* all %c true",
+                "x all %u false",
+                "y all %u false"
+            ]
         );
         assert_eq!(skipped.len(), 1);
     }
@@ -73,7 +101,7 @@ mod tests {
         for _ in 0..5000 {
             let text: String = (0..8).map(|_| words[rng.below(words.len() as u64) as usize]).collect();
             assert!(
-                parse(&text).err().is_none_or(|error| error.to_string().starts_with("line ")),
+                parse(&text, &["x"]).err().is_none_or(|error| error.to_string().starts_with("line ")),
                 "{text:?}"
             );
         }

@@ -2,12 +2,13 @@
 
 use super::tenants::Tenant;
 use crate::input;
-use crate::output::{Column, named_items, table};
+use crate::output::{Column, items, named_items, table};
+use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
-use crate::units::{text, time};
+use crate::units::{some_of, text, time};
 use anyhow::{Context as _, Result};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
@@ -51,11 +52,11 @@ pub enum Verb {
     /// List the users of a tenant.
     #[command(alias = "ls")]
     List(Tenant),
-    /// Create a user. It may do nothing until it gets a grant or an ACL.
+    /// Create a user. It has the grants and ACLs of its name, which the command lists.
     Create(WithPassword),
     /// Replace a user's password, and end its connections.
     SetPassword(WithPassword),
-    /// Delete a user, and end its connections. Its grants and ACLs stay.
+    /// Delete a user, and end its connections. Its grants and ACLs stay, but not its role as an administrator.
     #[command(alias = "rm")]
     Delete(User),
     /// Add or replace an access key, with which RocketMQ clients sign their requests.
@@ -85,6 +86,7 @@ impl Verb {
                 let columns: &[Column] = &[
                     ("NAME", "name", text),
                     ("ROLE", "role", text),
+                    ("ADMINISTRATOR", "isAdministrator", text),
                     ("ITERATIONS", "iterations", text),
                     ("ACCESS KEYS", "accessKeys", text),
                 ];
@@ -107,12 +109,44 @@ impl Verb {
             Self::Delete(user) => (Method::DELETE, user, None, "Deleted"),
         };
         let user = Resource::user(&tenant, &name);
+        let mut remark = String::new();
+        if method != Method::POST {
+            // Release 0.3 lacks the route.
+            let rights = unless(StatusCode::NOT_FOUND, client.get(&user.at("rights")).await)?;
+            remark = describe_rights(&rights.unwrap_or_default(), method == Method::DELETE);
+        }
         match password_file {
             Some(path) => client.write(method, &user, &json!({ "password": read_secret(&path)? })).await?,
             None => client.call(method, &user).await?,
         }
-        out.done(format_args!("{outcome} {}.", user.label))
+        out.done(format_args!("{outcome} {}.{remark}", user.label))
     }
+}
+
+/// Sentences about the rights that a name had before its user was created or deleted.
+fn describe_rights(rights: &Value, is_deleted: bool) -> String {
+    let mut sentences = match (rights["isAdministrator"] == true, is_deleted) {
+        (false, _) => "",
+        (true, false) => " It administers the tenant, whose administrators already included it.",
+        (true, true) => " Its role and its name no longer administer the tenant.",
+    }
+    .to_owned();
+    let mut rules = Vec::new();
+    for (namespace, acls) in rights["acls"].as_object().into_iter().flatten() {
+        rules.extend(items(acls).iter().map(|acl| {
+            let [operation, resource, name] =
+                ["operation", "resource", "name"].map(|field| text(&acl[field]));
+            let effect = if acl["deny"] == true { "deny " } else { "" };
+            let prefix = if acl["pattern"] == "prefixed" { " prefix" } else { "" };
+            format!("{effect}{operation} on {resource}{prefix} {name} in {namespace}")
+        }));
+    }
+    if !rules.is_empty() {
+        let subject =
+            if is_deleted { "These grants and ACLs stay" } else { "It already has these grants and ACLs" };
+        sentences += &format!(" {subject}: {}.", some_of(rules));
+    }
+    sentences
 }
 
 #[derive(clap::Subcommand, Clone, Debug)]

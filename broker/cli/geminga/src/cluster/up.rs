@@ -7,6 +7,7 @@ use super::security::Security;
 use super::state::{self, Cluster, Kind};
 use super::{UpArgs, print_line, settings};
 use anyhow::{Context as _, Result};
+use geminga_common::disk::{Disk as _, RealDisk};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -68,7 +69,7 @@ pub(super) fn join_errors(mut failed: Vec<(String, anyhow::Error)>) -> Result<()
 
 fn create_dir(dir: &Path) -> Result<PathBuf> {
     let refused = |error| crate::failure::disk(&error, "creating the cluster directory", dir);
-    std::fs::create_dir_all(dir).map_err(refused)?;
+    RealDisk.create_dir_all(dir).map_err(refused)?;
     dir.canonicalize().map_err(refused)
 }
 

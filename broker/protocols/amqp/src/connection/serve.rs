@@ -7,7 +7,7 @@ use super::reader::Reader;
 use crate::access::Access;
 use crate::channel::{Channel, Context};
 use crate::error::{Exception, ReplyCode};
-use crate::names::namespace_of;
+use crate::names::{namespace_of, root};
 use crate::presence::{self, Terms};
 use crate::vhost::Vhosts;
 use crate::wire::{Frame, Payload};
@@ -137,8 +137,9 @@ async fn admit(
         ReplyCode::NotAllowed
             .with(format!("vhost '{virtual_host}' not found; use /, a namespace or tenant/namespace"))
     };
-    let namespace =
-        namespace_of(virtual_host, login.watched.session().principal(), default).ok_or_else(missing)?;
+    let principal = login.watched.session().principal();
+    let namespace = namespace_of(virtual_host, principal, &root(core.catalog(), principal, default))
+        .ok_or_else(missing)?;
     let mut access = Access::new(login.watched.session().clone(), namespace.clone(), login.user.clone());
     access.refresh()?;
     core.catalog().live_policies(&namespace).map_err(|_| missing())?;

@@ -25,7 +25,7 @@ pub use queues::{QueueDeletion, Queues};
 use crate::access::Access;
 use crate::declarations::limited;
 use crate::error::{Exception, ReplyCode};
-use crate::names::{home_tenant, namespace_of};
+use crate::names::{home_tenant, namespace_of, own_root, root};
 use crate::server::AmqpServer;
 use crate::topology::{QueueEntry, Request, Topology, plan};
 use crate::vhost::Vhost;
@@ -110,10 +110,20 @@ pub struct Management {
 }
 
 impl AmqpServer {
-    /// The namespace of the virtual host `/`.
-    #[must_use]
-    pub fn default_namespace(&self) -> NamespaceName {
+    fn default_namespace(&self) -> NamespaceName {
         self.0.default_namespace.get().cloned().unwrap_or_else(NamespaceName::public_default)
+    }
+
+    /// The namespace that `/` means to a client.
+    #[must_use]
+    pub fn root(&self, session: &Session) -> NamespaceName {
+        root(self.0.core.catalog(), session.principal(), &self.default_namespace())
+    }
+
+    /// The namespace that the tenant of a user may make its own `/`, with [`crate::ROOT_PROPERTY`].
+    #[must_use]
+    pub fn own_root(&self, session: &Session) -> Option<NamespaceName> {
+        own_root(session.principal(), &self.default_namespace())
     }
 
     /// The tenant whose namespaces and users a client names with one word.
@@ -125,14 +135,14 @@ impl AmqpServer {
     /// The namespace that a client means by the name of a virtual host. It need not exist.
     #[must_use]
     pub fn namespace(&self, session: &Session, virtual_host: &str) -> Option<NamespaceName> {
-        namespace_of(virtual_host, session.principal(), &self.default_namespace())
+        namespace_of(virtual_host, session.principal(), &self.root(session))
     }
 
     /// The reverse of [`Self::namespace`].
     #[must_use]
     pub fn virtual_host(&self, session: &Session, namespace: &NamespaceName) -> String {
         match namespace {
-            it if *it == self.default_namespace() => "/".to_owned(),
+            it if *it == self.root(session) => "/".to_owned(),
             it if *it.tenant() == self.tenant(session) => it.local().to_owned(),
             it => it.to_string(),
         }

@@ -4,7 +4,7 @@ use super::acl_bindings::{binding, matches, matches_grant, parse};
 use super::{audited, check_count, cluster_admin, invalid_request};
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_catalog::acls::{Acl, Operation, PatternType, ResourceType, WILDCARD};
+use geminga_broker_catalog::acls::{Acl, Operation, PatternType, ResourceType};
 use geminga_broker_catalog::{AuthAction, AuthPolicies, Policies};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Admin;
@@ -132,7 +132,7 @@ pub(crate) async fn create_acls(cx: &Context, request: CreateAclsRequest) -> Cre
 fn is_implied(grants: &AuthPolicies, namespace: &NamespaceName, acl: &Acl) -> bool {
     use Operation::*;
     match (acl.resource, acl.operation) {
-        _ if acl.deny || acl.pattern != PatternType::Literal || acl.role == WILDCARD => false,
+        _ if acl.deny || acl.pattern != PatternType::Literal || !acl.is_for_one_role() => false,
         (ResourceType::Topic, Describe | DescribeConfigs | Create) => {
             let on_topic = grants.destination_auth.get(&format!("persistent://{namespace}/{}", acl.name));
             let mut actions = on_topic

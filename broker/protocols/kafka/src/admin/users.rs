@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::refusal::Refusal;
 use geminga_broker_auth::{Permission, check_user_name, scram};
 use geminga_broker_catalog::acls::Operation;
-use geminga_broker_catalog::{ScramCredential, ScramMechanism, User};
+use geminga_broker_catalog::{Account, ScramCredential, ScramMechanism};
 use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError::{
     ClusterAuthorizationFailed, DuplicateResource, ResourceNotFound, UnacceptableCredential,
@@ -44,7 +44,8 @@ pub(crate) async fn describe_users(
     };
     let users: Result<_, Refusal> = users.await;
     (response.error_code, response.error_message) = Refusal::fields(&users);
-    let Ok(users) = users else { return response };
+    let Ok(mut users) = users else { return response };
+    users.retain(|_, user| user.passwords().next().is_some());
     let mut counts = BTreeMap::<&str, usize>::new();
     asked.iter().for_each(|user| *counts.entry(&user.name).or_default() += 1);
     if asked.is_empty() {
@@ -59,9 +60,9 @@ pub(crate) async fn describe_users(
         };
         let mut result = DescribeUserScramCredentialsResult::default().with_user(name.to_owned().into());
         (result.error_code, result.error_message) = Refusal::fields(&found);
-        let credentials = found.iter().flat_map(|user| &user.credentials).map(|(mechanism, credential)| {
+        let credentials = found.iter().flat_map(|user| user.passwords()).map(|(mechanism, credential)| {
             CredentialInfo::default()
-                .with_mechanism(code(*mechanism))
+                .with_mechanism(code(mechanism))
                 .with_iterations(credential.iterations as i32)
         });
         response.results.push(result.with_credential_infos(credentials.collect()));
@@ -138,8 +139,9 @@ async fn alter(cx: &Context, name: &str, changes: Result<Changes, Refusal>) -> R
     let store = async {
         admin.require_level(Level::ACCESS_CONTROL, "managing users").await.map_err(invalid_request)?;
         let mut is_missing = false;
-        let mut change = |user: &mut User| {
-            is_missing = changes.iter().any(|(it, new)| new.is_none() && !user.credentials.contains_key(it));
+        let mut change = |Account { user, .. }: &mut Account| {
+            let has = |wanted| user.passwords().any(|(mechanism, _)| mechanism == wanted);
+            is_missing = changes.iter().any(|(mechanism, new)| new.is_none() && !has(*mechanism));
             for (mechanism, new) in changes.iter().filter(|_| !is_missing) {
                 match new {
                     Some(credential) => user.credentials.insert(*mechanism, credential.clone()),

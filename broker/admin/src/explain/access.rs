@@ -1,0 +1,67 @@
+//! What `doctor` says about rules and files that are open to more people than their owners may expect.
+
+use super::facts::finding;
+use crate::human::count;
+use crate::state::Rest;
+use geminga_broker_catalog::acls::{ResourceType, WILDCARD};
+use geminga_common::names::TenantName;
+use geminga_proto::admin::Finding;
+use geminga_proto::admin::Severity::{Info, Warning};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// The most namespaces, and the most filters of each, that are named.
+const NAMED_MAX: usize = 10;
+
+pub(crate) async fn findings(rest: &Rest) -> Vec<Finding> {
+    let mut findings = open_filters(rest);
+    if let Some(file) = rest.forwarder.core.metadata_file().map(Path::to_owned) {
+        findings
+            .extend(rest.backend.0.background().blocking(move || open_data(&file)).await.unwrap_or_default());
+    }
+    findings
+}
+
+/// MQTT rules for the role `*`, which release 0.3 made of Mosquitto's patterns.
+fn open_filters(rest: &Rest) -> Vec<Finding> {
+    let tenants = rest.namespaces.tenants();
+    let has_other_tenant =
+        |own: &TenantName| tenants.iter().any(|it| it != own && !matches!(it.as_str(), "public" | "pulsar"));
+    let mut found = rest.namespaces.all_namespaces().into_iter().filter_map(|namespace| {
+        let policies = rest.namespaces.policies(&namespace)?;
+        let acls = policies.acls.of(ResourceType::MqttTopic).iter();
+        let open: Vec<_> = acls.filter(|acl| acl.role == WILDCARD && !acl.deny).collect();
+        if open.is_empty() {
+            return None;
+        }
+        let filters: Vec<_> = open.iter().take(NAMED_MAX).map(|acl| format!("{:?}", acl.name)).collect();
+        let text = format!(
+            "Namespace {namespace} has {} for the role *, which includes the tokens and certificates of other tenants: {}. \
+             Give them to the role user:{}/* or to named roles instead.",
+            count(open.len() as u64, "MQTT rule"),
+            filters.join(", "),
+            namespace.tenant()
+        );
+        let severity = if has_other_tenant(namespace.tenant()) { Warning } else { Info };
+        Some(finding("acl_open_to_all", severity, text, Some(format!("geminga admin acls list {namespace}"))))
+    });
+    let mut findings: Vec<_> = found.by_ref().take(NAMED_MAX).collect();
+    if let others @ 1.. = found.count() {
+        let text = format!("Such rules are also in {}.", count(others as u64, "other namespace"));
+        findings.push(finding("acl_open_to_all", Warning, text, None));
+    }
+    findings
+}
+
+/// A data directory as release 0.3 created it.
+fn open_data(file: &Path) -> Option<Finding> {
+    let allows_others = |path: &Path, bit| path.metadata().is_ok_and(|it| it.permissions().mode() & bit != 0);
+    let directory =
+        file.parent().filter(|directory| allows_others(directory, 0o001) && allows_others(file, 0o004))?;
+    let text = format!(
+        "Every user of this machine can read the messages and access secrets in {}.",
+        directory.display()
+    );
+    let quoted = directory.to_string_lossy().replace('\'', r"'\''");
+    Some(finding("data_not_private", Warning, text, Some(format!("chmod 700 '{quoted}'"))))
+}
