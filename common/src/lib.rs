@@ -12,6 +12,7 @@
 //! | [`museum`] | injected bugs, which tests switch on to show that they are caught |
 //! | [`tasks`] | named tasks and threads, phased shutdown |
 //! | [`low_priority`] | a low-priority thread pool for work that no acknowledgement waits for |
+//! | [`tenant_pool`], [`keyed_lock`] | expensive work on tenants' input, in turns; a lock for each name |
 //! | [`watermark`], [`budget`], [`retry`] | monotonic progress markers, byte budgets, backoff |
 //! | [`batching`] | combining concurrent calls to a server into one request |
 //! | [`checksum`] | CRC32C over several slices |
@@ -41,6 +42,7 @@ pub mod disk;
 pub mod error;
 pub mod http;
 pub mod ids;
+pub mod keyed_lock;
 pub mod listener;
 pub mod log_limit;
 pub mod low_priority;
@@ -53,6 +55,7 @@ pub mod ports;
 pub mod retry;
 pub mod rng;
 pub mod tasks;
+pub mod tenant_pool;
 pub mod tls;
 pub mod trace;
 pub mod watched_files;

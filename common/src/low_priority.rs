@@ -24,6 +24,9 @@ use tokio_util::task::AbortOnDropHandle;
 pub const NICE_INCREMENT: i32 = 10;
 /// Work on fewer bytes than this stays on the calling thread, because a change of thread would cost more.
 pub const INLINE_BYTES: usize = 64 << 10;
+/// The stack of every runtime's threads, which is the usual one of a main thread. With Tokio's 2 MiB, an unoptimised build
+/// overflows on deeply nested input that is within the limits.
+pub const STACK_BYTES: usize = 8 << 20;
 /// The highest nice value.
 const NICE_MAX: i32 = 19;
 /// How long the pool's running jobs may continue after shutdown begins.
@@ -121,7 +124,12 @@ impl LowPriorityPool {
         if threads > 1 {
             builder.worker_threads(threads);
         }
-        let runtime = builder.thread_name(name).on_thread_start(lower).enable_all().build()?;
+        let runtime = builder
+            .thread_name(name)
+            .thread_stack_size(STACK_BYTES)
+            .on_thread_start(lower)
+            .enable_all()
+            .build()?;
         let pool = Pool { threads: runtime.handle().clone(), running: Arc::default() };
         let (stop, running) = (tasks.token(), pool.running.clone());
         tasks.thread(name, OnFailure::StopProcess, move || {

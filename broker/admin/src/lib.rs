@@ -44,6 +44,7 @@ mod group_load;
 mod header_case;
 mod history;
 mod human;
+mod json_size;
 mod maps;
 mod message;
 mod message_headers;

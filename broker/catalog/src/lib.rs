@@ -15,7 +15,7 @@
 //! | `topic_directory` | the identity and settings of all topics of a namespace, in memory |
 //! | `topic_lists` | watches of a namespace's topic list, shared by all clients |
 //! | `record_cache` | in-memory copies of records, updated by watches and local writes |
-//! | `cas`, `keyed_lock` | compare-and-set with retries; locks for check-then-create sequences |
+//! | `cas` | compare-and-set with retries |
 //! | `codec`, [`lenient_json`] | the versioned stored format; JSON parsing that is as lenient as Pulsar's |
 //!
 //! Records are JSON because they are small, change rarely, and operators read them during incidents. Each
@@ -34,7 +34,6 @@ mod creation;
 mod error;
 pub mod inventory;
 pub mod kafka_configs;
-mod keyed_lock;
 pub mod lenient_json;
 mod listing;
 pub mod mirrors;

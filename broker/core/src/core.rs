@@ -43,6 +43,7 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::names::NamespaceName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
+use geminga_common::tenant_pool::TenantPool;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
@@ -83,6 +84,7 @@ pub struct Core {
     size_limits: SizeLimits,
     in_cluster: bool,
     metadata_file: Option<PathBuf>,
+    tenant_pool: TenantPool,
     /// Notified when a bookie has returned or was decommissioned, so that waiting ledger deletions can finish.
     bookies_settled: Arc<Notify>,
 }
@@ -117,6 +119,7 @@ impl Core {
         let (storage, peers, rpc) = connect(&config, &deps).await?;
         let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
         let _read_again_later = storage.level.refresh(Level::TOPIC_STATE).await;
+        let tenant_pool = TenantPool::new(deps.catch_up.clone());
         let context = Arc::new(TopicContext {
             level: storage.level.clone(),
             rollback_boundary: storage.ledgers.rollback_boundary(),
@@ -128,7 +131,7 @@ impl Core {
             draining: CancellationToken::new(),
             policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
             namespaces: namespaces.clone(),
-            schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster),
+            schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster, tenant_pool.clone()),
             quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
             formats: plugins.formats,
             conversions: Default::default(),
@@ -178,6 +181,7 @@ impl Core {
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
             in_cluster: deps.in_cluster,
             metadata_file: deps.metadata_file,
+            tenant_pool,
             bookies_settled: Arc::default(),
         }))
     }
@@ -186,6 +190,12 @@ impl Core {
     #[must_use]
     pub fn metadata_file(&self) -> Option<&Path> {
         self.metadata_file.as_deref()
+    }
+
+    /// The pool for expensive work on a tenant's input.
+    #[must_use]
+    pub fn tenant_pool(&self) -> &TenantPool {
+        &self.tenant_pool
     }
 
     /// The threads for work that must not delay publishers.

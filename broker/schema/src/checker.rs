@@ -1,46 +1,44 @@
-//! Parses and compares definitions on blocking threads, so that a large schema cannot stall the async runtime.
+//! Parses and compares definitions in the tenant pool, within the budget of one request.
 
 use crate::avro::Budget;
 use crate::compatibility::{Incompatibility, Mismatch, Rule};
 use crate::definition::{Definition, Failure};
 use crate::error::{DATA_BYTES_MAX, SchemaError};
 use crate::types::{SchemaData, SchemaType, StoredSchema};
+use geminga_common::tenant_pool::Turn;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The most bytes of stored definitions that one request compares a schema with.
 const COMPARED_BYTES_MAX: usize = 32 << 20;
 
 /// Compares one submitted schema with stored versions.
 pub(crate) struct Checker {
+    turn: Turn,
     shared: Arc<Shared>,
     compared_bytes: usize,
 }
 
-/// A blocking job holds this too, so that the slot stays taken until the job ends, even if its request is cancelled.
 struct Shared {
     definition: Definition,
     budget: Mutex<Budget>,
-    _slot: OwnedSemaphorePermit,
 }
 
 impl Checker {
-    /// Waits for one of `slots`, then validates the schema.
-    pub(crate) async fn new(slots: &Arc<Semaphore>, schema: &SchemaData) -> Result<Self, SchemaError> {
+    /// Validates the schema.
+    pub(crate) async fn new(turn: Turn, schema: &SchemaData) -> Result<Self, SchemaError> {
         if schema.data.len() > DATA_BYTES_MAX {
             return Err(SchemaError::TooLarge(schema.data.len()));
         }
         if schema.schema_type.name().is_none() {
             return Err(SchemaError::UnknownType(schema.schema_type.0));
         }
-        let slot = slots.clone().acquire_owned().await.map_err(|_| SchemaError::Interrupted)?;
         let schema = schema.clone();
-        let parse = move || match Definition::parse(&schema) {
-            Ok(definition) => Ok(Arc::new(Shared { definition, budget: Mutex::default(), _slot: slot })),
+        let parse = move || match Definition::parse_new(&schema) {
+            Ok(definition) => Ok(Arc::new(Shared { definition, budget: Mutex::default() })),
             Err(reason) => Err(SchemaError::Invalid(schema.schema_type, reason)),
         };
-        Ok(Self { shared: blocking(parse).await??, compared_bytes: 0 })
+        Ok(Self { shared: turn.run(parse).await??, turn, compared_bytes: 0 })
     }
 
     /// Whether a definition with different bytes can be equivalent to the submitted one.
@@ -51,8 +49,8 @@ impl Checker {
     /// Whether the submitted schema differs from a stored one at most in formatting, documentation and aliases.
     pub(crate) async fn is_equivalent(&self, stored: SchemaData) -> Result<bool, SchemaError> {
         let shared = self.shared.clone();
-        blocking(move || Definition::parse(&stored).is_ok_and(|it| shared.definition.is_equivalent(&it)))
-            .await
+        let compare = move || Definition::parse(&stored).is_ok_and(|it| shared.definition.is_equivalent(&it));
+        Ok(self.turn.run(compare).await?)
     }
 
     /// Checks the submitted schema against a stored version of the same type.
@@ -68,16 +66,9 @@ impl Checker {
             Err(_) if schema.schema_type == SchemaType::JSON || schema.schema_type.is_primitive() => Ok(()),
             Err(reason) => Err(Mismatch::StoredInvalid(reason).into()),
         };
-        blocking(check).await?.map_err(|failure| match failure {
+        self.turn.run(check).await?.map_err(|failure| match failure {
             Failure::Mismatch(mismatch) => Incompatibility::Version(version, mismatch).into(),
             Failure::TooComplex => SchemaError::TooComplex,
         })
     }
-}
-
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, SchemaError> {
-    #[allow(clippy::disallowed_methods)] // computation, not disk work
-    tokio::task::spawn_blocking(work).await.map_err(|_| SchemaError::Interrupted)
 }

@@ -45,6 +45,14 @@ impl Definition {
         Self::parse_nested(schema, 0)
     }
 
+    /// Also applies the limits that a stored definition may exceed.
+    pub(crate) fn parse_new(schema: &SchemaData) -> Result<Self, String> {
+        if schema.schema_type == SchemaType::PROTOBUF_NATIVE {
+            protobuf::check_names(&schema.data)?;
+        }
+        Self::parse(schema)
+    }
+
     fn parse_nested(schema: &SchemaData, depth: usize) -> Result<Self, String> {
         let data = &schema.data[..];
         let avro = || AvroSchema::parse(data).map(|parsed| Form::Avro(Box::new(parsed)));

@@ -4,6 +4,7 @@ use crate::compatibility::Incompatibility;
 use crate::types::SchemaType;
 use geminga_broker_catalog::DecodeError;
 use geminga_common::error::Code;
+use geminga_common::low_priority::Stopped;
 use geminga_common::metadata::MetaError;
 
 /// Maximum schema versions per topic, including deleted ones. Limits the size of the record that lists them.
@@ -57,6 +58,12 @@ pub enum SchemaError {
     /// The metadata store request failed.
     #[error(transparent)]
     Metadata(#[from] MetaError),
+}
+
+impl From<Stopped> for SchemaError {
+    fn from(_: Stopped) -> Self {
+        Self::Interrupted
+    }
 }
 
 /// Shortens text from a definition, so that an error message stays small.

@@ -13,7 +13,8 @@
 //! | `json_schema`, `proto_file` | the formats of subjects, besides `avro` |
 //! | `history` | joins a topic's schemas with its subject, and converts the headers of records |
 //! | `values` | Avro and Protobuf values to and from JSON |
-//! | `checker` | runs parsing and comparison outside the async runtime, within a work limit |
+//! | `protobuf_names` | limits the memory of linking Protobuf files |
+//! | `checker` | runs parsing and comparison in the tenant pool, within a work limit |
 
 mod avro;
 mod checker;
@@ -25,6 +26,7 @@ mod json_schema;
 mod key_value;
 mod proto_file;
 mod protobuf;
+mod protobuf_names;
 mod registry;
 mod rollback;
 mod store;

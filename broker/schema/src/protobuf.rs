@@ -2,6 +2,7 @@
 //! root message in it.
 
 use crate::error::excerpt;
+use crate::protobuf_names::Names;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use prost::Message as _;
@@ -53,11 +54,21 @@ pub(crate) fn definition_of(message: &MessageDescriptor) -> String {
     serde_json::json!(envelope).to_string()
 }
 
+fn decode_set(encoded: &[u8]) -> Result<FileDescriptorSet, String> {
+    FileDescriptorSet::decode(encoded)
+        .map_err(|error| format!("fileDescriptorSet is invalid: {}", excerpt(error)))
+}
+
+/// Checks that linking a definition takes bounded memory.
+pub(crate) fn check_names(data: &[u8]) -> Result<(), String> {
+    let mut names = Names::default();
+    decode_set(&Envelope::parse(data)?.1)?.file.iter().try_for_each(|file| names.add(file))
+}
+
 /// Validates a definition and returns the full name of its root message.
 pub(crate) fn root_message(data: &[u8]) -> Result<String, String> {
     let (envelope, encoded) = Envelope::parse(data)?;
-    let set = FileDescriptorSet::decode(&encoded[..])
-        .map_err(|error| format!("fileDescriptorSet is invalid: {}", excerpt(error)))?;
+    let set = decode_set(&encoded)?;
     let mut unvisited: HashMap<&str, _> = set.file.iter().map(|file| (file.name(), Some(file))).collect();
     let missing = |name: &str| format!("fileDescriptorSet lacks the file '{}'", excerpt(name));
     let root_file = envelope.root_file_descriptor_name.as_str();
@@ -89,7 +100,7 @@ pub(crate) fn check_size(encoded: &[u8]) -> Result<(), String> {
 
 /// An upper bound of the messages nested in `data`, computed without allocating. It counts strings too if they
 /// look like messages. Returns more than [`DESCRIPTORS_MAX`] if the nesting is too deep.
-fn count_messages(mut data: &[u8], depth: usize) -> usize {
+pub(crate) fn count_messages(mut data: &[u8], depth: usize) -> usize {
     if depth > DEPTH_MAX {
         return DESCRIPTORS_MAX + 1;
     }

@@ -1,7 +1,7 @@
 //! The operations on a topic's schemas. Every change is a compare-and-set on the topic's version list, so any
 //! broker can make it.
 
-use crate::checker::{Checker, blocking};
+use crate::checker::Checker;
 use crate::compatibility::{Incompatibility, Mismatch, Rule};
 use crate::error::{SchemaError, VERSIONS_MAX};
 use crate::store::{Head, Store};
@@ -15,14 +15,11 @@ use geminga_broker_catalog::{Namespaces, SchemaCompatibility};
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::names::{NamespaceName, TopicName};
+use geminga_common::tenant_pool::TenantPool;
 use std::pin::pin;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 const ATTEMPTS: usize = 32;
-/// The most requests that parse or compare definitions at a time. A request whose schema is byte for byte a
-/// stored one does not count.
-const CHECKS_MAX: usize = 2;
 /// The most version records that one request reads at a time.
 const READS_MAX: usize = 8;
 /// The search for an equivalent definition covers the newest versions, up to this number and this size.
@@ -37,23 +34,21 @@ const ENCODED_BYTES_MAX: usize = 64 << 20;
 #[derive(Clone)]
 pub struct SchemaRegistry {
     store: Store,
-    check_slots: Arc<Semaphore>,
+    /// A request whose schema is byte for byte a stored one does not wait here.
+    pub(crate) pool: TenantPool,
 }
 
 impl SchemaRegistry {
     /// Creates a registry that uses the cluster's metadata store.
     #[must_use]
-    pub fn new(store: Arc<dyn MetadataStore>, cluster: &str) -> Self {
-        Self {
-            store: Store::new(store, Keys::new(cluster)),
-            check_slots: Arc::new(Semaphore::new(CHECKS_MAX)),
-        }
+    pub fn new(store: Arc<dyn MetadataStore>, cluster: &str, pool: TenantPool) -> Self {
+        Self { store: Store::new(store, Keys::new(cluster)), pool }
     }
 
-    /// The subjects of a namespace. Their checks share this registry's limit.
+    /// The subjects of a namespace.
     #[must_use]
     pub fn subjects(&self, namespaces: &Namespaces, namespace: &NamespaceName) -> Subjects {
-        Subjects::new(namespaces, namespace, self.check_slots.clone())
+        Subjects::new(namespaces, namespace, self.pool.clone())
     }
 
     /// The local names of a namespace's topics that have a schema, sorted. A schema that was just deleted may count.
@@ -144,7 +139,7 @@ impl SchemaRegistry {
             if let Some(version) = self.find_identical(topic, &head, schema).await? {
                 return Ok(version);
             }
-            let mut checker = Checker::new(&self.check_slots, schema).await?;
+            let mut checker = self.checker(topic, schema).await?;
             for _ in 0..ATTEMPTS {
                 // Read the list again: other requests may have changed it while this one waited.
                 head = self.store.head(topic).await?;
@@ -181,7 +176,7 @@ impl SchemaRegistry {
         schema: &SchemaData,
         strategy: SchemaCompatibility,
     ) -> Result<(), SchemaError> {
-        let mut checker = Checker::new(&self.check_slots, schema).await?;
+        let mut checker = self.checker(topic, schema).await?;
         let head = self.store.head(topic).await?;
         match Rule::for_new_version(strategy) {
             Ok(Some(rule)) => self.compare(topic, &head, schema, rule, &mut checker).await,
@@ -210,7 +205,7 @@ impl SchemaRegistry {
             if only_latest && self.find_identical(topic, &head, schema).await? == Some(latest) {
                 return Ok(());
             }
-            let mut checker = Checker::new(&self.check_slots, schema).await?;
+            let mut checker = self.checker(topic, schema).await?;
             self.compare(topic, &head, schema, rule, &mut checker).await
         })
     }
@@ -218,14 +213,14 @@ impl SchemaRegistry {
     /// Encodes JSON texts with an Avro, Protobuf or JSON schema, and stops after the first that does not match it.
     pub async fn encode(
         &self,
+        topic: &TopicName,
         schema: SchemaData,
         texts: Vec<String>,
     ) -> Result<Vec<Result<Bytes, String>>, SchemaError> {
-        let slot = self.check_slots.clone().acquire_owned().await.map_err(|_| SchemaError::Interrupted)?;
         let encode = move || {
             let kind =
                 ValueType::of(&schema).map_err(|reason| SchemaError::Invalid(schema.schema_type, reason))?;
-            let (kind, _slot) = (kind.ok_or(SchemaError::UnknownType(schema.schema_type.0))?, slot);
+            let kind = kind.ok_or(SchemaError::UnknownType(schema.schema_type.0))?;
             let (mut values, mut bytes) = (Vec::new(), 0);
             for text in texts {
                 let value = if bytes < ENCODED_BYTES_MAX {
@@ -239,7 +234,7 @@ impl SchemaRegistry {
             }
             Ok(values)
         };
-        blocking(encode).await?
+        self.pool.run(topic.namespace().tenant(), encode).await?
     }
 
     /// Deletes all schemas of a topic. The deletion uses up a version number, which is returned, even if the topic
@@ -270,6 +265,10 @@ impl SchemaRegistry {
             }
             Ok(())
         })
+    }
+
+    async fn checker(&self, topic: &TopicName, schema: &SchemaData) -> Result<Checker, SchemaError> {
+        Checker::new(self.pool.turn(topic.namespace().tenant()).await, schema).await
     }
 
     async fn sweep(&self, topic: &TopicName) -> Result<(), SchemaError> {

@@ -6,10 +6,12 @@ use base64::Engine as _;
 use bytes::Bytes;
 use geminga_broker_catalog::SchemaCompatibility::{self, *};
 use geminga_common::clock::ManualClock;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::metadata::{MetadataStore, list_all};
 use geminga_common::names::TopicName;
+use geminga_common::tenant_pool::TenantPool;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 use prost::Message as _;
@@ -28,7 +30,8 @@ impl Fixture {
     async fn with(versions: &[SchemaData]) -> Self {
         let metadata: Arc<dyn MetadataStore> = Arc::new(MemoryStore::new(Arc::new(ManualClock::default())));
         let topic = TopicName::parse("public/default/t").unwrap();
-        let it = Self { registry: SchemaRegistry::new(metadata.clone(), "c1"), metadata, topic };
+        let pool = TenantPool::new(LowPriorityPool::inline());
+        let it = Self { registry: SchemaRegistry::new(metadata.clone(), "c1", pool), metadata, topic };
         for schema in versions {
             let head = it.store().head(&it.topic).await.unwrap();
             assert!(it.store().append(&it.topic, head, schema).await.unwrap());

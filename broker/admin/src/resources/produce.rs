@@ -111,7 +111,7 @@ async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Js
     let texts =
         request.messages.iter_mut().filter(|it| !it.null_value).map_while(|it| it.payload.take()).collect();
     let (mut values, now_ms) =
-        (encode(&rest.schemas, schema.as_ref(), texts).await?.into_iter(), rest.clock.wall_ms());
+        (encode(&rest.schemas, &topic, schema.as_ref(), texts).await?.into_iter(), rest.clock.wall_ms());
     let first_has_id = request.messages[0].sequence_id.is_some();
     // Check all messages first, so that an invalid request changes nothing.
     let (mut messages, mut contexts) = (Vec::new(), Vec::new());

@@ -5,6 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use geminga_broker_schema::{SchemaData, SchemaRegistry, SchemaType};
+use geminga_common::names::TopicName;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
@@ -47,13 +48,14 @@ fn number<T: FromStr, const N: usize>(text: &str, to_bytes: fn(T) -> [u8; N]) ->
 /// The bytes of each text, or why it is invalid. Those after an invalid one may be left out.
 pub(super) async fn encode(
     registry: &SchemaRegistry,
+    topic: &TopicName,
     schema: Option<&SchemaData>,
     texts: Vec<String>,
 ) -> RestResult<Vec<Result<Bytes, String>>> {
     let schema_type = schema.map_or(Some("NONE"), |schema| schema.schema_type.name()).unwrap_or("unknown");
     let invalid = format!("the payload is not valid {schema_type}");
     if let Some(schema) = schema.filter(|_| matches!(schema_type, "AVRO" | "PROTOBUF_NATIVE")) {
-        let values = registry.encode(schema.clone(), texts).await?.into_iter();
+        let values = registry.encode(topic, schema.clone(), texts).await?.into_iter();
         return Ok(values.map(|value| value.map_err(|reason| format!("{invalid}: {reason}"))).collect());
     }
     let encode: fn(String) -> Option<Vec<u8>> = match schema_type {

@@ -39,12 +39,12 @@ use crate::changes::{Feed, Scope};
 use crate::codec::{decode, encode};
 use crate::creation::Defaults;
 use crate::error::NamespaceError;
-use crate::keyed_lock::KeyedLock;
 use crate::policies::{Policies, Tenant};
 use crate::policy_values::BundlesData;
 use futures::future::BoxFuture;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::registry::settings::Affinity;
+use geminga_common::keyed_lock::KeyedLock;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
 use geminga_common::names::{NamespaceName, TenantName};
@@ -69,7 +69,8 @@ pub(crate) struct Inner {
     defaults: Defaults,
     caches: Arc<Caches>,
     sweepers: Mutex<Vec<Weak<dyn Sweeper>>>,
-    /// Locks by tenant name, which serialize topic creation where a namespace or tenant has a topic limit.
+    /// Locks by tenant name, which serialize topic creation where a namespace or tenant has a topic limit. As in Pulsar,
+    /// several brokers can together exceed it.
     pub(crate) limit_locks: KeyedLock,
     /// Locks by topic name, which serialize explicit requests to create a topic.
     pub(crate) creation_locks: KeyedLock,

@@ -203,9 +203,6 @@ pub(crate) fn check_advertised(bind: IpAddr, advertised: &str, setting: &str) ->
 
 /// Maximum number of worker threads.
 const THREADS_MAX: usize = 256;
-/// The usual stack of a main thread, on which a runtime with one thread runs. With Tokio's 2 MiB, an unoptimised build
-/// overflows on deeply nested input that is within the limits.
-const WORKER_STACK_BYTES: usize = 8 << 20;
 
 /// Builds a runtime with `threads` workers. 0 uses half of the cores, or of the cgroup's CPU limit.
 ///
@@ -222,7 +219,7 @@ pub(crate) fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime>
     let threads = if threads == 0 { cores.div_ceil(2) } else { threads };
     // One thread needs no work stealing: cheaper wake-ups and less memory.
     let mut builder = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
-    builder.worker_threads(threads).thread_stack_size(WORKER_STACK_BYTES);
+    builder.worker_threads(threads).thread_stack_size(geminga_common::low_priority::STACK_BYTES);
     builder
         .on_thread_park(geminga_broker::coalesce_wakeups)
         .enable_all()

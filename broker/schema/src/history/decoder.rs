@@ -2,14 +2,13 @@
 
 use super::History;
 use super::dictionary::Dictionary;
-use crate::checker::blocking;
 use crate::error::SchemaError;
 use crate::types::SchemaVersion;
 use crate::values::ValueType;
 use bytes::Bytes;
 use std::collections::HashMap;
 
-/// A larger value is converted on a blocking thread.
+/// A larger value is converted in the tenant pool.
 const INLINE_BYTES_MAX: usize = 4 << 10;
 
 /// Remembers the schemas that it has met. It changes nothing, and needs no policy.
@@ -52,7 +51,7 @@ impl ValueDecoder {
         };
         match typed {
             Some((kind, value)) if value.len() > INLINE_BYTES_MAX => {
-                blocking(move || kind.to_json(&value)).await
+                Ok(self.history.run(move || kind.to_json(&value)).await?)
             }
             typed => Ok(typed.and_then(|(kind, value)| kind.to_json(&value))),
         }
@@ -63,7 +62,7 @@ impl ValueDecoder {
             return Ok(known.clone());
         }
         let stored = self.history.registry.get(&self.history.topic, version).await?;
-        let kind = blocking(move || ValueType::of(&stored?.schema).ok()?).await?;
+        let kind = self.history.run(move || ValueType::of(&stored?.schema).ok()?).await?;
         self.types.insert(version, kind.clone());
         Ok(kind)
     }

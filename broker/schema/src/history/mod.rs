@@ -16,7 +16,6 @@ mod registered;
 pub use decoder::ValueDecoder;
 pub use dictionary::{Dictionary, HeaderRemover, Unknown};
 
-use crate::checker::blocking;
 use crate::error::{SchemaError, excerpt};
 use crate::subjects::{Format, Imported, Reference, Schema, SubjectError, Subjects, Version, registration};
 use crate::types::{COPY_OF, SchemaData, SchemaType, SchemaVersion};
@@ -24,6 +23,7 @@ use crate::values::{AvroTypes, ValueType};
 use crate::{SchemaRegistry, proto_file};
 use futures::future::BoxFuture;
 use geminga_broker_catalog::{Namespaces, SchemaCompatibility};
+use geminga_common::low_priority::Stopped;
 use geminga_common::names::TopicName;
 use prost_reflect::FileDescriptor;
 use registered::Registered;
@@ -78,7 +78,7 @@ impl History {
             }
             let pairs = self.pairs().await?;
             let message = client.filter(|it| it.schema_type == SchemaType::PROTOBUF_NATIVE).cloned();
-            let message = blocking(move || crate::protobuf::root_message(&message?.data).ok()).await?;
+            let message = self.run(move || crate::protobuf::root_message(&message?.data).ok()).await?;
             for version in available(self.subjects.versions(&self.subject, false).await)?.unwrap_or_default()
             {
                 let start = registered::header(version.id, None);
@@ -95,6 +95,10 @@ impl History {
             }
             Ok(())
         })
+    }
+
+    async fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Result<T, Stopped> {
+        self.registry.pool.run(self.topic.namespace().tenant(), job).await
     }
 
     /// The Pulsar version for each header that has one.
@@ -169,7 +173,7 @@ impl History {
             };
             Some((kind, text))
         };
-        let Some((kind, text)) = blocking(parse).await.map_err(|_| SubjectError::Interrupted)? else {
+        let Some((kind, text)) = self.run(parse).await? else {
             return Ok(None);
         };
         let id = match (original, &kind) {

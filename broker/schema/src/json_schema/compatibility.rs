@@ -6,17 +6,15 @@
 //! conditions and formats are not compared.
 
 use super::constraints::{conflict, types};
+use super::patterns::Patterns;
 use super::{JsonSchema, Node};
 use crate::avro::{Budget, Unreadable};
 use crate::error::excerpt;
-use regex::{Regex, RegexBuilder};
 use serde_json::Value;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 
 /// The deepest recursion, which references can make deeper than the documents.
 const DEPTH_MAX: usize = 100;
-/// The steps that compiling a pattern costs.
-const PATTERN_STEPS: usize = 2_000;
 static ANYTHING: Value = Value::Bool(true);
 
 type Outcome = Result<(), Unreadable>;
@@ -29,7 +27,7 @@ struct Walk<'a> {
     budget: &'a mut Budget,
     /// The pairs that are being compared or have passed, in order. A recursive schema meets them again.
     assumed: (HashSet<Pair>, Vec<Pair>),
-    patterns: HashMap<&'a str, Option<Regex>>,
+    patterns: Patterns<'a>,
     path: Vec<String>,
     depth: usize,
 }
@@ -237,16 +235,7 @@ impl<'a> Walk<'a> {
             return Ok(object.with(own));
         }
         for pattern in object.names("patternProperties") {
-            self.budget.spend(if self.patterns.contains_key(pattern.as_str()) {
-                1 + name.len()
-            } else {
-                PATTERN_STEPS
-            })?;
-            let compiled = self
-                .patterns
-                .entry(pattern)
-                .or_insert_with(|| RegexBuilder::new(pattern).size_limit(1 << 18).build().ok());
-            if compiled.as_ref().is_some_and(|it| it.is_match(name)) {
+            if self.patterns.is_match(pattern, name, self.budget)? {
                 return Ok(object.child("patternProperties").child(pattern));
             }
         }

@@ -2,6 +2,7 @@
 
 mod compatibility;
 mod constraints;
+mod patterns;
 #[cfg(test)]
 mod tests;
 
@@ -49,38 +50,63 @@ struct Node<'a> {
     document: usize,
 }
 
-/// Calls `visit` for a schema and all that are nested in it, each with its JSON pointer.
-fn walk<'a>(
-    root: &'a Value,
-    visit: &mut dyn FnMut(&'a Value, &str) -> Result<(), String>,
-) -> Result<(), String> {
+type Visitor<'a, 'v> = &'v mut dyn FnMut(&'a Value, &str) -> Result<(), String>;
+
+/// Calls `visit` for a schema and all that are nested in it, last first, each with its JSON pointer. `serde_json` has
+/// limited the depth.
+fn walk<'a>(schema: &'a Value, pointer: &mut String, visit: Visitor<'a, '_>) -> Result<(), String> {
     const POINTER_BYTES_MAX: usize = 4096;
-    let mut stack = vec![(root, String::new())];
-    while let Some((schema, pointer)) = stack.pop() {
-        if pointer.len() > POINTER_BYTES_MAX {
-            return Err("the path of a nested schema has more than 4096 bytes".into());
-        }
-        visit(schema, &pointer)?;
-        for (keyword, value) in schema.as_object().into_iter().flatten() {
-            let escape = |name: &str| name.replace('~', "~0").replace('/', "~1");
-            match value {
-                Value::Array(all) if NESTING.contains(&keyword.as_str()) => {
-                    stack.extend(
-                        all.iter().zip(0..).map(|(it, at)| (it, format!("{pointer}/{keyword}/{at}"))),
-                    );
-                }
-                _ if NESTING.contains(&keyword.as_str()) => {
-                    stack.push((value, format!("{pointer}/{keyword}")))
-                }
-                Value::Object(all) if NAMING.contains(&keyword.as_str()) => {
-                    let schemas = all.iter().filter(|(_, it)| keyword != "dependencies" || !it.is_array());
-                    stack.extend(
-                        schemas.map(|(name, it)| (it, format!("{pointer}/{keyword}/{}", escape(name)))),
-                    );
-                }
-                _ => {}
+    if pointer.len() > POINTER_BYTES_MAX {
+        return Err("the path of a nested schema has more than 4096 bytes".into());
+    }
+    visit(schema, pointer)?;
+    let mut enter = |nested: &'a Value, path: String| -> Result<(), String> {
+        let length = pointer.len();
+        pointer.push_str(&path);
+        walk(nested, pointer, visit)?;
+        pointer.truncate(length);
+        Ok(())
+    };
+    for (keyword, value) in schema.as_object().into_iter().flatten().rev() {
+        match value {
+            Value::Array(all) if NESTING.contains(&keyword.as_str()) => {
+                all.iter()
+                    .enumerate()
+                    .rev()
+                    .try_for_each(|(at, it)| enter(it, format!("/{keyword}/{at}")))?;
             }
+            _ if NESTING.contains(&keyword.as_str()) => enter(value, format!("/{keyword}"))?,
+            Value::Object(all) if NAMING.contains(&keyword.as_str()) => {
+                for (name, it) in
+                    all.iter().rev().filter(|(_, it)| keyword != "dependencies" || !it.is_array())
+                {
+                    enter(it, format!("/{keyword}/{}", name.replace('~', "~0").replace('/', "~1")))?;
+                }
+            }
+            _ => {}
         }
+    }
+    Ok(())
+}
+
+/// Applies the limits that a stored schema may exceed. Other faults are left to the parser.
+pub(crate) fn check_new(text: &str, references: &[(String, String)]) -> Result<(), String> {
+    const ID_BYTES_MAX: usize = 2048;
+    const PATH_BYTES_MAX: usize = 8 << 20;
+    let mut path_bytes = 0;
+    for text in references.iter().map(|(_, text)| text.as_str()).chain([text]) {
+        let Ok(document) = serde_json::from_str(text) else { continue };
+        walk(&document, &mut String::new(), &mut |schema, pointer| {
+            for id in ["$id", "id", "$anchor"].into_iter().filter_map(|keyword| schema[keyword].as_str()) {
+                path_bytes += pointer.len();
+                if id.len() > ID_BYTES_MAX || path_bytes > PATH_BYTES_MAX {
+                    return Err(
+                        "an id has more than 2048 bytes, or the paths of all ids more than 8 MiB".into()
+                    );
+                }
+            }
+            Ok(())
+        })?;
     }
     Ok(())
 }
@@ -110,7 +136,7 @@ impl JsonSchema {
             let document = serde_json::from_str(text)
                 .map_err(|error| format!("it is not valid JSON: {}", excerpt(error)))?;
             parsed.targets.insert(name.to_owned(), (index, String::new()));
-            walk(&document, &mut |schema, pointer| {
+            walk(&document, &mut String::new(), &mut |schema, pointer| {
                 let text = |keyword: &str| schema.get(keyword).and_then(Value::as_str);
                 let anchor = text("$anchor").map(|it| format!("#{it}"));
                 for id in [text("$id"), text("id"), anchor.as_deref()].into_iter().flatten() {
@@ -125,7 +151,7 @@ impl JsonSchema {
             })?;
             parsed.documents.push(document);
         }
-        walk(&parsed.documents[0], &mut |value, _| match value.get("$ref") {
+        walk(&parsed.documents[0], &mut String::new(), &mut |value, _| match value.get("$ref") {
             Some(target) if parsed.resolve(Node { value, document: 0 }).is_none() => {
                 Err(format!("the $ref {} is neither in the schema nor in its references", excerpt(target)))
             }

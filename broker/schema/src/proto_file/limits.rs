@@ -24,9 +24,15 @@ fn skipped(text: &[u8]) -> usize {
     }
 }
 
-pub(super) fn check_text(text: &str) -> Result<(), &'static str> {
-    let (text, mut at, mut depth, mut dots) = (text.as_bytes(), 0, 0usize, 0);
+/// Returns the number of statements and blocks.
+pub(super) fn check_text(text: &str) -> Result<usize, &'static str> {
+    let text = text.as_bytes();
+    let mut at = 0;
+    let mut depth = 0usize;
+    let mut dots = 0;
+    let mut statements = 0;
     while at < text.len() {
+        statements += usize::from(matches!(text[at], b';' | b'{'));
         match text[at] {
             b'{' | b'[' | b'<' => (depth, dots) = (depth + 1, 0),
             b'}' | b']' | b'>' => (depth, dots) = (depth.saturating_sub(1), 0),
@@ -41,7 +47,7 @@ pub(super) fn check_text(text: &str) -> Result<(), &'static str> {
         }
         at += skipped(&text[at..]).max(1);
     }
-    Ok(())
+    Ok(statements)
 }
 
 /// The compiler trusts a message that claims to be the entry of a map.

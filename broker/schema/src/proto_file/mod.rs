@@ -16,6 +16,7 @@ mod tests;
 
 use crate::avro::{Budget, Unreadable};
 use crate::error::excerpt;
+use crate::protobuf_names::Names;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
@@ -27,6 +28,9 @@ use std::sync::Arc;
 
 /// The name of the compiled file, as in Confluent's registry.
 const NAME: &str = "default";
+
+/// The most statements and blocks of a new schema with its imports. The compiler needs about a kilobyte for each.
+const STATEMENTS_MAX: usize = 40_000;
 
 /// A valid file.
 pub(crate) struct ProtoFile {
@@ -71,6 +75,28 @@ fn decode(mut encoded: Vec<u8>) -> Result<File, String> {
     // The last value of a field counts. Encoding the descriptor again would lose its custom options.
     encoded.extend(FileDescriptorProto { name: Some(NAME.into()), ..Default::default() }.encode_to_vec());
     File::decode_file_descriptor_proto(&encoded[..]).map_err(excerpt)
+}
+
+/// Applies the limits that a stored schema may exceed. Other faults are left to the compiler.
+pub(crate) fn check_new(schema: &str, imports: &[(String, String)]) -> Result<(), String> {
+    let mut names = Names::default();
+    let mut statements = 0;
+    for text in imports.iter().map(|(_, text)| text.as_str()).chain([schema]) {
+        let encoded = STANDARD.decode(text);
+        statements += match &encoded {
+            Ok(encoded) => crate::protobuf::count_messages(encoded, 0),
+            Err(_) => limits::check_text(text).unwrap_or(0),
+        };
+        if statements > STATEMENTS_MAX {
+            return Err(format!("with its imports, it has more than {STATEMENTS_MAX} statements and blocks"));
+        }
+        let file = match encoded {
+            Ok(encoded) => decode(encoded).ok(),
+            Err(_) => parse(NAME, text).ok(),
+        };
+        file.map_or(Ok(()), |file| names.add(file.file_descriptor_proto()))?;
+    }
+    Ok(())
 }
 
 /// Whether a schema may import this file without a reference.

@@ -31,6 +31,7 @@ pub fn delete<'a>(
     permanent: bool,
 ) -> BoxFuture<'a, Result<Vec<u32>>> {
     Box::pin(async move {
+        let _turn = subjects.turn().await;
         for _ in 0..ATTEMPTS {
             let (mut change, mut subject) = (subjects.begin().await?, subjects.subject(name).await?);
             let versions = selected(name, &subject, only, permanent)?;

@@ -1,6 +1,7 @@
 //! The errors of operations on subjects.
 
 use geminga_broker_catalog::{DecodeError, NamespaceError};
+use geminga_common::low_priority::Stopped;
 use geminga_common::metadata::MetaError;
 
 /// Why an operation on a subject failed.
@@ -50,5 +51,11 @@ impl From<MetaError> for SubjectError {
 impl From<DecodeError> for SubjectError {
     fn from(error: DecodeError) -> Self {
         Self::Namespace(error.into())
+    }
+}
+
+impl From<Stopped> for SubjectError {
+    fn from(_: Stopped) -> Self {
+        Self::Interrupted
     }
 }

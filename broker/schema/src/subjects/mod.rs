@@ -6,7 +6,7 @@
 //! | `records`, `store` | the stored types; their keys, and the transaction that every change uses |
 //! | `queries` | reads subjects, versions and schemas |
 //! | `registration`, `deletion`, `settings` | the changes |
-//! | `parsed` | loads a schema's references, and parses and compares it outside the async runtime |
+//! | `parsed` | loads a schema's references, and parses and compares it in the tenant pool |
 
 pub mod deletion;
 mod error;

@@ -1,4 +1,4 @@
-//! Loads the schemas that a schema refers to, and parses and compares them on blocking threads.
+//! Loads the schemas that a schema refers to, and parses and compares them in the tenant pool.
 
 use super::error::SubjectError::{self, Invalid};
 use super::queries::Selector;
@@ -7,9 +7,10 @@ use super::store::{Result, Subjects};
 use crate::avro::{self, AvroSchema, Budget, Unreadable};
 use crate::compatibility::Rule;
 use crate::error::{DATA_BYTES_MAX, excerpt};
-use crate::json_schema::JsonSchema;
-use crate::proto_file::ProtoFile;
+use crate::json_schema::{self, JsonSchema};
+use crate::proto_file::{self, ProtoFile};
 use aws_lc_rs::digest;
+use geminga_common::tenant_pool::Turn;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -70,11 +71,12 @@ impl Parsed {
     }
 }
 
-/// A valid schema from a request.
+/// A valid schema from a request. It holds the tenant's turn.
 pub(super) struct Submitted {
     /// As it would be stored.
     pub(super) schema: Schema,
     parsed: Arc<Parsed>,
+    turn: Turn,
 }
 
 fn too_complex() -> SubjectError {
@@ -83,14 +85,26 @@ fn too_complex() -> SubjectError {
     )
 }
 
-/// The slot stays taken until the job ends, even if its request is cancelled.
-async fn blocking<T: Send + 'static>(
-    subjects: &Subjects,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T> {
-    let slot = subjects.check_slots.clone().acquire_owned().await.map_err(|_| SubjectError::Interrupted)?;
-    let done = crate::checker::blocking(move || (work(), slot)).await;
-    done.map(|(output, _)| output).map_err(|_| SubjectError::Interrupted)
+/// Applies the limits that a stored schema may exceed.
+fn check_new(schema: &Schema, dependencies: &Dependencies) -> std::result::Result<(), String> {
+    match schema.format {
+        Format::Avro => Ok(()),
+        Format::Protobuf => proto_file::check_new(&schema.text, dependencies),
+        Format::Json => json_schema::check_new(&schema.text, dependencies),
+    }
+}
+
+/// Whether one of a subject's newest versions has this text. Serializers register their schema at every start.
+async fn is_stored(subjects: &Subjects, name: &str, schema: &Schema) -> Result<bool> {
+    const SEARCHED_MAX: usize = 32;
+    let compact = avro::compact(&schema.text);
+    for version in subjects.subject(name).await?.visible(true).rev().take(SEARCHED_MAX) {
+        let stored = subjects.schema(version.id).await?;
+        if stored.format == schema.format && (stored.text == schema.text || stored.text == compact) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn referenced(subjects: &Subjects, reference: &Reference, with_deleted: bool) -> Result<Version> {
@@ -128,8 +142,8 @@ async fn dependencies(subjects: &Subjects, schema: &Schema) -> Result<Dependenci
     Ok(all)
 }
 
-/// Validates a schema, and resolves its references to the latest versions.
-pub(super) async fn submit(subjects: &Subjects, mut schema: Schema) -> Result<Submitted> {
+/// Validates a schema for a subject, and resolves its references to the latest versions.
+pub(super) async fn submit(subjects: &Subjects, name: &str, mut schema: Schema) -> Result<Submitted> {
     if schema.text.len() > DATA_BYTES_MAX || schema.references.len() > REFERENCES_MAX {
         return Err(Invalid(format!(
             "it has more than {DATA_BYTES_MAX} bytes or {REFERENCES_MAX} references"
@@ -140,12 +154,18 @@ pub(super) async fn submit(subjects: &Subjects, mut schema: Schema) -> Result<Su
     for reference in &mut schema.references {
         reference.version = referenced(subjects, reference, false).await?.number.into();
     }
+    let turn = subjects.turn().await;
     let dependencies = dependencies(subjects, &schema).await?;
-    let parse = move || {
-        let parsed = Parsed::new(&schema, dependencies).map_err(Invalid)?;
-        Ok(Submitted { schema: parsed.stored(schema), parsed: Arc::new(parsed) })
-    };
-    blocking(subjects, parse).await?
+    let check = move || (check_new(&schema, &dependencies), schema, dependencies);
+    let (checked, schema, dependencies) = turn.run(check).await?;
+    if let Err(reason) = checked
+        && !is_stored(subjects, name, &schema).await?
+    {
+        return Err(Invalid(reason));
+    }
+    let parse = move || Parsed::new(&schema, dependencies).map(|parsed| (parsed.stored(schema), parsed));
+    let (schema, parsed) = turn.run(parse).await?.map_err(Invalid)?;
+    Ok(Submitted { schema, parsed: Arc::new(parsed), turn })
 }
 
 /// The conflicts with the first of `versions` that has any.
@@ -177,7 +197,7 @@ pub(super) async fn conflicts(
             }
             Ok((conflicts, budget))
         };
-        match blocking(subjects, compare).await?? {
+        match submitted.turn.run(compare).await?? {
             (conflicts, left) if conflicts.is_empty() => budget = left,
             (conflicts, _) => return Ok(conflicts),
         }
@@ -190,11 +210,10 @@ pub async fn serialized(subjects: &Subjects, schema: Schema) -> Result<String> {
     if schema.format != Format::Protobuf {
         return Ok(schema.text);
     }
+    let turn = subjects.turn().await;
     let dependencies = dependencies(subjects, &schema).await?;
-    blocking(subjects, move || {
-        Ok(ProtoFile::compile(&schema.text, dependencies).map_err(Invalid)?.serialized())
-    })
-    .await?
+    let compile = move || ProtoFile::compile(&schema.text, dependencies).map(|file| file.serialized());
+    turn.run(compile).await?.map_err(Invalid)
 }
 
 /// Runs `parse` with a stored schema and those that it refers to.
@@ -203,7 +222,8 @@ pub(crate) async fn with_parsed<T: Send + 'static>(
     id: u32,
     parse: fn(Schema, Dependencies) -> T,
 ) -> Result<T> {
+    let turn = subjects.turn().await;
     let schema = subjects.schema(id).await?;
     let dependencies = dependencies(subjects, &schema).await?;
-    blocking(subjects, move || parse(schema, dependencies)).await
+    Ok(turn.run(move || parse(schema, dependencies)).await?)
 }

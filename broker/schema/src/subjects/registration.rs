@@ -40,7 +40,7 @@ pub fn find<'a>(
     Box::pin(async move {
         let subject = subjects.subject(name).await?;
         Selector::Latest.find(name, &subject, with_deleted)?;
-        let guid = parsed::submit(subjects, schema).await?.schema.guid;
+        let guid = parsed::submit(subjects, name, schema).await?.schema.guid;
         subject.visible(with_deleted).rfind(|it| it.guid == guid).cloned().ok_or(SubjectError::SchemaNotFound)
     })
 }
@@ -59,7 +59,7 @@ pub async fn test(
         subject.versions = vec![selector.find(name, &subject, false)?.clone()];
     }
     let settings = subject.settings.within(subjects.state().await?.settings);
-    check(subjects, &parsed::submit(subjects, schema).await?, &subject, settings).await
+    check(subjects, &parsed::submit(subjects, name, schema).await?, &subject, settings).await
 }
 
 async fn check(
@@ -81,7 +81,7 @@ pub fn register<'a>(
     imported: Imported,
 ) -> BoxFuture<'a, Result<Version>> {
     Box::pin(async move {
-        let submitted = parsed::submit(subjects, schema).await?;
+        let submitted = parsed::submit(subjects, name, schema).await?;
         let is_same = |it: &&Version| {
             it.guid == submitted.schema.guid
                 && imported.id.is_none_or(|id| id == it.id)

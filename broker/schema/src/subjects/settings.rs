@@ -20,6 +20,7 @@ pub async fn configure(
     force: bool,
     edit: &(dyn Fn(&mut Settings) + Sync),
 ) -> Result<Settings> {
+    let _turn = subjects.turn().await;
     for _ in 0..ATTEMPTS {
         let mut change = subjects.begin().await?;
         let (inherited, mut subject) =

@@ -20,13 +20,13 @@ use geminga_common::metadata::{
     Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome, list_all, list_all_keys,
 };
 use geminga_common::names::{NamespaceName, percent_decode, percent_encode};
+use geminga_common::tenant_pool::{TenantPool, Turn};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
-/// The most attempts of one change.
-pub(super) const ATTEMPTS: usize = 64;
+/// The most attempts of one change. A broker whose queue of changes is long can win many times in a row.
+pub(super) const ATTEMPTS: usize = 1000;
 
 pub(super) type Result<T> = std::result::Result<T, SubjectError>;
 
@@ -36,7 +36,7 @@ pub struct Subjects {
     namespace: NamespaceName,
     metadata: Arc<dyn MetadataStore>,
     prefix: String,
-    pub(super) check_slots: Arc<Semaphore>,
+    pool: TenantPool,
 }
 
 pub(super) fn subject_key(subject: &str) -> String {
@@ -56,18 +56,19 @@ pub(super) fn usage_key(id: u32, subject: &str) -> String {
 }
 
 impl Subjects {
-    pub(crate) fn new(
-        namespaces: &Namespaces,
-        namespace: &NamespaceName,
-        check_slots: Arc<Semaphore>,
-    ) -> Self {
+    pub(crate) fn new(namespaces: &Namespaces, namespace: &NamespaceName, pool: TenantPool) -> Self {
         Self {
             prefix: namespaces.cluster_keys().subjects_prefix(namespace),
             metadata: namespaces.metadata(),
             namespaces: namespaces.clone(),
             namespace: namespace.clone(),
-            check_slots,
+            pool,
         }
+    }
+
+    /// Every change holds a turn, so the changes on one broker queue instead of conflicting.
+    pub(super) async fn turn(&self) -> Turn {
+        self.pool.turn(self.namespace.tenant()).await
     }
 
     pub(super) async fn read<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {

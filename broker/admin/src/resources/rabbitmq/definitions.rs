@@ -1,9 +1,10 @@
 //! Exports and imports definitions in RabbitMQ's format. An import applies what it can, and lists the rest.
 
-use super::extract::{Hosts, OwnTenant, body, check_admin, is_admin, name, namespace};
+use super::extract::{Hosts, OwnTenant, check_admin, is_admin, name, namespace, object};
 use super::overview::RABBITMQ_VERSION;
 use super::replies::Answer;
 use super::{permissions, route, users, virtual_hosts};
+use crate::api::ApiError;
 use crate::extract::Extract as _;
 use crate::request::Request;
 use crate::response::{Either, Json, NoContent, RestError, RestResult};
@@ -33,6 +34,8 @@ const OF_THE_SOURCE: [&str; 4] =
     ["cluster_name", "cluster_tags", "imported_definition_hash", "internal_cluster_id"];
 /// Concurrent declarations share a write.
 const CONCURRENCY: usize = 32;
+/// The most items that an import lists as not applied.
+const LISTED_MAX: usize = 1000;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -137,25 +140,47 @@ async fn import(
     req: &Request,
     OwnTenant(tenant): &OwnTenant,
 ) -> RestResult<Either<NoContent, Json<Value, 400>>> {
-    let (given, only, mut skipped) =
-        (body(req)?, req.has_param("vhost").then(|| name(req, "vhost")).transpose()?, Vec::new());
+    let only = req.has_param("vhost").then(|| name(req, "vhost")).transpose()?;
+    let body = req.body().to_vec();
+    let parsed = rest.forwarder.core.tenant_pool().run(tenant, move || parse(&body)).await;
+    let given = parsed.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))??;
+    let mut skipped = Vec::new();
+    let mut count = 0;
     for section in SECTIONS {
         let items = given[section].as_array().map(Vec::as_slice).unwrap_or_default();
-        let results: Vec<_> =
-            items.iter().map(|item| Box::pin(apply(rest, tenant, only.as_deref(), section, item))).collect();
         let concurrency =
             if matches!(section, "queues" | "exchanges" | "bindings") { CONCURRENCY } else { 1 };
-        let results: Vec<_> = futures::stream::iter(results).buffered(concurrency).collect().await;
-        for (item, error) in
-            items.iter().zip(results).filter_map(|(item, result)| Some((item, result.err()?)))
-        {
-            let name = ["name", "user", "destination"].into_iter().find_map(|it| item[it].as_str());
-            skipped.push(json!({ "section": section, "vhost": item["vhost"].as_str(), "name": name, "reason": error.reason }));
+        let start = |at: usize| Box::pin(apply(rest, tenant, only.as_deref(), section, &items[at]));
+        let mut results = futures::stream::iter(0..items.len()).map(start).buffered(concurrency);
+        for item in items {
+            // An item that is refused at once would never yield to other clients.
+            tokio::task::coop::consume_budget().await;
+            let Some(Err(error)) = results.next().await else { continue };
+            count += 1;
+            if count <= LISTED_MAX {
+                let name = ["name", "user", "destination"].into_iter().find_map(|it| item[it].as_str());
+                skipped.push(json!({ "section": section, "vhost": item["vhost"].as_str(), "name": name, "reason": error.reason }));
+            }
         }
     }
-    if skipped.is_empty() {
-        return Ok(Either::Left(NoContent));
-    }
-    let reason = format!("everything was imported, except for the {} items in not_applied", skipped.len());
+    let reason = match count {
+        0 => return Ok(Either::Left(NoContent)),
+        1..=LISTED_MAX => format!("everything was imported, except for the {count} items in not_applied"),
+        _ => format!(
+            "everything was imported, except for {count} items. not_applied has the first {LISTED_MAX}"
+        ),
+    };
     Ok(Either::Right(Json(json!({ "error": "bad_request", "reason": reason, "not_applied": skipped }))))
+}
+
+/// Refuses a file whose sections are not lists of objects, before anything is applied.
+fn parse(body: &[u8]) -> RestResult<Value> {
+    let given = object(body)?;
+    let is_valid = |section: &Value| {
+        section.is_null() || section.as_array().is_some_and(|items| items.iter().all(Value::is_object))
+    };
+    match SECTIONS.into_iter().find(|section| !is_valid(&given[section])) {
+        Some(section) => Err(RestError::bad_request(format!("{section} must be a list of objects"))),
+        None => Ok(given),
+    }
 }

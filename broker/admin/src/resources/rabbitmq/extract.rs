@@ -2,6 +2,7 @@
 
 use super::replies::{not_found, refused};
 use crate::extract::Extract;
+use crate::json_size;
 use crate::request::Request;
 use crate::response::{RestError, RestResult};
 use crate::state::Rest;
@@ -19,7 +20,12 @@ pub(super) fn name(req: &Request, parameter: &str) -> RestResult<String> {
 
 /// The JSON object in the body. RabbitMQ does not look at the content type.
 pub(super) fn body(req: &Request) -> RestResult<Value> {
-    let parsed = if req.has_body() { serde_json::from_slice(req.body()).ok() } else { Some(json!({})) };
+    object(req.body())
+}
+
+pub(super) fn object(body: &[u8]) -> RestResult<Value> {
+    let parsed =
+        if body.is_empty() { Some(json!({})) } else { serde_json::from_slice(json_size::check(body)?).ok() };
     parsed.filter(Value::is_object).ok_or_else(|| RestError::bad_request("the body must be a JSON object"))
 }
 

@@ -2,6 +2,7 @@
 
 use super::access::Registry;
 use super::errors::{INVALID_SCHEMA, coded};
+use crate::json_size;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
@@ -24,7 +25,7 @@ pub(super) type Answer = RestResult<Json<Value>>;
 
 /// The body as an object. Confluent's registry accepts it with any content type.
 pub(super) fn object(req: &Request) -> RestResult<Map<String, Value>> {
-    let body = serde_json::from_slice::<Map<String, Value>>(req.body());
+    let body = serde_json::from_slice::<Map<String, Value>>(json_size::check(req.body())?);
     let mut body =
         body.map_err(|error| RestError::bad_request(format!("the body is not a JSON object: {error}")))?;
     body.retain(|_, value| !is_empty(value));

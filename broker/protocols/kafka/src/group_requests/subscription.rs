@@ -49,14 +49,15 @@ pub(super) async fn resolve(cx: &Context, subscription: &Subscription) -> GroupR
         let mut candidates = cx.shared.catalog.list(&cx.namespace).await.map_err(lookup_error)?;
         candidates.retain(|info| cx.allows_topic(TopicOperation::Consume, &info.topic));
         let pattern = subscription.regex.clone();
-        let matching = cx.shared.background.blocking(move || -> GroupResult<Topics> {
-            let regex = compile(&pattern).ok_or(ResponseError::InvalidRegularExpression)?;
-            Ok(candidates
-                .iter()
-                .filter(|it| regex.is_match(it.name.as_bytes()))
-                .map(|it| (it.id, it.partitions))
-                .collect())
-        });
+        let matching =
+            cx.shared.core.tenant_pool().run(cx.namespace.tenant(), move || -> GroupResult<Topics> {
+                let regex = compile(&pattern).ok_or(ResponseError::InvalidRegularExpression)?;
+                Ok(candidates
+                    .iter()
+                    .filter(|it| regex.is_match(it.name.as_bytes()))
+                    .map(|it| (it.id, it.partitions))
+                    .collect())
+            });
         topics = matching.await.map_err(|_| ResponseError::NotCoordinator)??;
     }
     for name in &subscription.names {
