@@ -83,7 +83,7 @@ def test_an_imported_hash_keeps_the_password(administrator: Api) -> None:
     assert statuses == [200, 401, 401]
 
 
-def test_an_empty_hash_turns_off_the_password(administrator):
+def test_an_empty_hash_turns_off_the_password(administrator: Api) -> None:
     user = administrator.new_user("administrator")
     assert user.status("GET", "users") == 200
     administrator("PUT", f"users/{user.user}", {"password_hash": "", "tags": "administrator"})
@@ -95,21 +95,21 @@ def test_an_empty_hash_turns_off_the_password(administrator):
     assert administrator.status("PUT", f"users/{unique('user')}", {"password_hash": "", "tags": ""}) == 201
 
 
-def test_a_change_of_a_user_keeps_what_it_leaves_out(secure, administrator):
+def test_a_change_of_a_user_keeps_what_it_leaves_out(secure: Server, administrator: Api) -> None:
     user = administrator.new_user("administrator,monitoring")
     secure.rest("PUT", f"tenants/public/users/{user.user}/accessKeys/{user.user}", {"secret": "secret"})
     administrator("PUT", f"users/{user.user}", {"password": "new"})
     user.password = "new"
     administrator("POST", "definitions", {"users": administrator("GET", "definitions")["users"]})
     assert user("GET", f"users/{user.user}")["tags"] == ["administrator", "monitoring"]
-    for invalid in ({"tags": 1}, {"password": 1}, {"password_hash": []}):
-        assert administrator.status("PUT", f"users/{user.user}", invalid) == 400
+    for field in ("tags", "password", "password_hash"):
+        assert administrator.status("PUT", f"users/{user.user}", {field: 1}) == 400
     administrator("PUT", f"users/{user.user}", {"password_hash": ""})
     (listed,) = (it for it in secure.rest("GET", "tenants/public/users") if it["name"] == user.user)
     assert (listed["iterations"], listed["accessKeys"], listed["isAdministrator"]) == ({}, [user.user], True)
 
 
-def test_each_tenant_can_import_the_root_virtual_host(secure, administrator, amqp, channel):
+def test_each_tenant_can_import_the_root_virtual_host(secure: Server, administrator: Api, amqp: Amqp, channel: Channel) -> None:
     secure.create_tenant(tenant := unique("shop"))
     secure.rest("PUT", f"tenants/{tenant}/users/{tenant}-admin", {"password": "secret"})
     own, queue = Api(secure.http, secure.address, f"{tenant}/{tenant}-admin", "secret"), channel.queue(durable=True)

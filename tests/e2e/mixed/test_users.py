@@ -138,7 +138,7 @@ def test_a_name_counts_only_in_its_tenant_and_ends_with_it(secure: Server) -> No
 
 @pytest.mark.parametrize("role", ["eve", "user:{tenant}/eve"])
 @pytest.mark.parametrize("route", ["cli", "rabbitmq", "kafka"])
-def test_a_new_user_does_not_inherit_the_administration_of_its_tenant(secure, route, role):
+def test_a_new_user_does_not_inherit_the_administration_of_its_tenant(secure: Server, route: str, role: str) -> None:
     tenant = unique("shop")
     namespace = secure.create_tenant(tenant)
     record = secure.rest("GET", f"tenants/{tenant}")
@@ -166,15 +166,15 @@ def test_a_new_user_does_not_inherit_the_administration_of_its_tenant(secure, ro
     assert [get(secure, f"{tenant}/eve", path) for path in (f"namespaces/{tenant}", f"persistent/{namespace}")] == [403, 200]
 
 
-def test_users_are_created_concurrently(secure):
+def test_users_are_created_concurrently(secure: Server) -> None:
     secure.create_tenant(tenant := unique("shop"))
     with ThreadPoolExecutor(50) as pool:
         list(pool.map(lambda name: secure.rest("PUT", f"tenants/{tenant}/users/{name}", {"password": PASSWORD}), range(50)))
     assert len(secure.rest("GET", f"tenants/{tenant}/users")) == 50
 
 
-def test_the_data_is_private_and_doctor_names_an_open_directory(secure):
-    def causes():
+def test_the_data_is_private_and_doctor_names_an_open_directory(secure: Server) -> None:
+    def causes() -> list[str]:
         return [finding["cause"] for finding in secure.rest("GET", "doctor")["findings"]]
 
     data = Path(secure.data_dir)

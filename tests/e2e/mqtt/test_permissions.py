@@ -131,18 +131,18 @@ def test_a_restricted_device_cannot_read_the_topic_through_pulsar(secure: Server
                 client.subscribe(topic, "s")
 
 
-def test_imported_patterns_leave_out_the_tokens_of_other_tenants(secure, mqtt):
+def test_imported_patterns_leave_out_the_tokens_of_other_tenants(secure: Server, mqtt: Mqtt) -> None:
     namespace = secure.create_tenant(unique("shop"))
     tenant = namespace.split("/")[0]
     (secure.root / "patterns.acl").write_text("user gateway\ntopic read status\npattern read devices/%c/commands\n")
 
-    def imported(*flags):
+    def imported(*flags: str) -> str:
         arguments = ["acls", "import-mosquitto", namespace, "patterns.acl", "--http", secure.http, "--token-file", "admin.token"]
         return subprocess.check_output(
             [secure.binary, "admin", *arguments, *flags], cwd=secure.root, text=True, timeout=TIMEOUT_S
         )
 
-    def open_rules():
+    def open_rules() -> list[str]:
         return [it["text"] for it in secure.rest("GET", "doctor")["findings"] if it["cause"] == "acl_open_to_all"]
 
     assert "such as gateway" in imported("--pattern-role=fleet")

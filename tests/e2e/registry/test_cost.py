@@ -2,15 +2,18 @@
 
 import base64
 import json
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from urllib.error import HTTPError
 
 import pytest
 
 from benchmarks.machine import proc_megabytes
 from e2e.amqp.management import Api
-from harness.cluster import BROKERS
+from harness.cluster import BROKERS, Cluster
+from harness.server import Server
 
 from .test_api import record, register, request
 
@@ -18,7 +21,7 @@ INVALID = "error 42201"
 
 
 @pytest.fixture
-def bounded_memory(server):
+def bounded_memory(server: Server) -> Iterator[None]:
     """The server's peak memory may rise by 64 MB and ten times the largest body."""
     Path(f"/proc/{server.process.pid}/clear_refs").write_text("5")
     before = proc_megabytes(f"{server.process.pid}/status", "VmHWM")
@@ -26,16 +29,16 @@ def bounded_memory(server):
     assert proc_megabytes(f"{server.process.pid}/status", "VmHWM") - before < 64 + 10 * 4
 
 
-def protobuf(package_bytes, messages):
+def protobuf(package_bytes: int, messages: int) -> dict[str, str]:
     text = f"package {'p' * package_bytes};" + "".join(f"message m{number:05}{{}}" for number in range(messages))
     return {"schemaType": "PROTOBUF", "schema": text}
 
 
-def json_schema(schema):
+def json_schema(schema: object) -> dict[str, str]:
     return {"schemaType": "JSON", "schema": json.dumps(schema, separators=(",", ":"))}
 
 
-def compatibility(url, body):
+def compatibility(url: str, body: object) -> object:
     return request(url, "POST", "compatibility/subjects/s/versions/latest", body)
 
 
@@ -54,48 +57,50 @@ def compatibility(url, body):
     ],
     ids=range(9),
 )
-def test_long_names_are_not_copied_without_limit(url, bounded_memory, body, is_valid):
+def test_long_names_are_not_copied_without_limit(url: str, bounded_memory: None, body: object, is_valid: bool) -> None:
     assert compatibility(url, body) == ({"is_compatible": True} if is_valid else INVALID)
 
 
-def test_a_pulsar_schema_has_the_same_limit(server, namespace):
-    def field(number, content):
+def test_a_pulsar_schema_has_the_same_limit(server: Server, namespace: str) -> None:
+    def field(number: int, content: bytes) -> bytes:
         size = len(content)
         return bytes([number << 3 | 2, size & 127 | 128, size >> 7 & 127 | 128, size >> 14]) + content
 
     messages = b"".join(field(4, field(1, b"m%d" % number)) for number in range(10_000))
     descriptors = base64.b64encode(field(1, field(1, b"f") + field(2, b"p" * 1000) + messages)).decode()
     definition = {"fileDescriptorSet": descriptors, "rootMessageTypeName": "m0", "rootFileDescriptorName": "f"}
-    with pytest.raises(OSError) as refusal:
+    with pytest.raises(HTTPError) as refusal:
         server.rest("POST", f"schemas/{namespace}/t/schema", {"type": "PROTOBUF_NATIVE", "schema": json.dumps(definition)})
     assert "Shorten the names" in refusal.value.read().decode()
 
 
 @pytest.mark.parametrize(("letter", "expected"), [(r"\w", {"is_compatible": True}), (r"\pL", INVALID)])
-def test_many_patterns_are_compared_or_refused(url, bounded_memory, letter, expected):
-    patterns = {f"^{letter}{{5}}{number}$": {} for number in range(300)}
+def test_many_patterns_are_compared_or_refused(url: str, bounded_memory: None, letter: str, expected: object) -> None:
+    patterns: dict[str, object] = {f"^{letter}{{5}}{number}$": {} for number in range(300)}
     assert request(url, "POST", "subjects/s/versions", json_schema({"patternProperties": patterns}))["id"] == 1
     assert compatibility(url, json_schema({"patternProperties": patterns, "properties": {"a": {}}})) == expected
 
 
 @pytest.mark.parametrize(("items", "status"), [([0] * 1_300_000, 413), ([0] * 399_998, 400), ([{}] * 399_998, 400)], ids=range(3))
-def test_an_import_of_many_invalid_items_is_refused(server, bounded_memory, items, status):
+def test_an_import_of_many_invalid_items_is_refused(
+    server: Server, bounded_memory: None, items: list[object], status: int
+) -> None:
     found, answer = Api(server.http, "").attempt("POST", "definitions", {"queues": items})
     assert found == status and len(answer.get("not_applied", ())) <= 1000
 
 
-def register_concurrently(urls):
-    def register_one(number):
+def register_concurrently(urls: list[str]) -> None:
+    def register_one(number: int) -> object:
         return register(partial(request, urls[number % len(urls)]), f"s{number}", record(f"f{number}"))
 
     with ThreadPoolExecutor(200) as pool:
         assert set(pool.map(register_one, range(200))) == {(number + 1, 1) for number in range(200)}
 
 
-def test_simultaneous_registrations_queue(url):
+def test_simultaneous_registrations_queue(url: str) -> None:
     register_concurrently([url])
 
 
 @pytest.mark.full
-def test_simultaneous_registrations_through_two_brokers_all_succeed(stable_cluster):
+def test_simultaneous_registrations_through_two_brokers_all_succeed(stable_cluster: Cluster) -> None:
     register_concurrently([f"{stable_cluster.http_url(broker)}/registry/public/default" for broker in BROKERS])

@@ -100,7 +100,7 @@ def test_grpc_verifies_a_signature(secure: Server) -> None:
         send("wrong")
 
 
-def test_the_python_client_names_the_tenant_in_its_key(secure):
+def test_the_python_client_names_the_tenant_in_its_key(secure: Server) -> None:
     namespace = secure.create_tenant(unique("shop"))
     name, _ = new_key(secure, "produce", namespace=namespace)
     configuration = ClientConfiguration(secure.address, Credentials(f"{namespace.split('/')[0]}/{name}", SECRET), namespace)

@@ -220,7 +220,7 @@ def test_backlog_quota(secure: Server, login: Login) -> None:
     wait_until(lambda: can_send(client, "orders"), "a message is accepted again")
 
 
-def test_half_messages_cannot_be_read_past_a_denial(secure, login, topic):
+def test_half_messages_cannot_be_read_past_a_denial(secure: Server, login: Login, topic: str) -> None:
     login("app").send_half(topic, b"secret")
     denial = {"resource": "topic", "name": topic, "role": "reader", "operation": "read", "deny": True}
     secure.rest("POST", "namespaces/public/default/permissions/reader", ["consume"])
