@@ -147,7 +147,8 @@ def test_a_check_back_reaches_a_producer_at_any_broker(admin: Admin, client: Cli
         sender.send_half(topic, b"x")
         waiting.append((topic, checker, admin.group(unique("group"), topic), checker.check_backs(topic)))
     for topic, checker, group, check_backs in waiting:
-        checker.end(topic, next(check_backs))
+        # Each client also gets the check-backs of the topic to which it has sent.
+        checker.end(topic, next(it for it in check_backs if it.message.topic.name == topic))
         assert bodies(client.consumer(topic, group).consume(1)) == [b"x"]
 
 
