@@ -79,7 +79,11 @@ def test_events_and_delayed_messages_outlast_a_crash(server: Server, topic: str)
     name, watcher = unique("device"), unique("watcher")
     with Mqtt(server.address) as mqtt:
         watch(mqtt, name, watcher).subscribe(topic).close()
-        mqtt.client(name).publish(f"$delayed/2/{topic}", b"later")
+        online = watch(mqtt, name)
+        device = mqtt.client(name)
+        # An event is published in the background, so after a crash it could follow the delayed message.
+        assert events(online, 1) == ["connected"]
+        device.publish(f"$delayed/2/{topic}", b"later")
         server.restart()
     with Mqtt(server.address) as mqtt:
         connected, delayed, ended = mqtt.client(watcher, persistent=True).receive(3)
