@@ -54,6 +54,14 @@ pub(crate) fn consume(server: &Standalone, subscription: &str) -> Result<Vec<(u6
     Ok(got)
 }
 
+/// Without retention, the ledgers that `s` has skipped would be trimmed while a new subscription counts their entries.
+fn keep_messages(server: &Standalone) -> Result<()> {
+    let forever = r#"{"retentionTimeInMinutes":-1,"retentionSizeInMB":-1}"#;
+    let set = server.request_with("POST", "/admin/v2/namespaces/public/default/retention", forever)?;
+    ensure!(set.0 == 204, "{set:?}");
+    Ok(())
+}
+
 impl Killed {
     /// Publishes over two server runs and several ledgers. Subscription `s` acknowledges `ACKED` messages.
     fn twice(settings: &str) -> Result<Self> {
@@ -64,6 +72,7 @@ impl Killed {
                 let made =
                     server.request("PUT", "/admin/v2/persistent/public/default/kept/subscription/s")?;
                 ensure!(made.0 == 204, "{made:?}");
+                keep_messages(&server)?;
             }
             publish(&server, life * MESSAGES..(life + 1) * MESSAGES)?;
             if life == 0 {
