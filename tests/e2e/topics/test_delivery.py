@@ -11,7 +11,7 @@ import pytest
 from clients import wire
 from harness.waiting import wait_until
 
-from .context import Context, Record, expect, receive
+from .context import Context, Record, drain, expect, receive
 
 FILTER = "geminga.filter"
 HOUR_MS = 3_600_000
@@ -226,3 +226,17 @@ def test_filter_is_checked_when_it_is_set(context: Context) -> None:
         assert 400 <= status < 500 and "GM-2024" in text, f"{selector[:20]}: {status} {text}"
     publish_orders(context, topic)
     expect_orders(context, topic, ["us-dear"], "orders under the filter of the subscribe")
+
+
+def test_a_reader_gets_the_last_message_that_it_was_told_of(context: Context) -> None:
+    topic = context.topic()
+    records = [Record("key", b"%d" % number) for number in range(8)]
+    context.publish(topic, records)
+    context.unload(topic)
+    reader = context.client.create_reader(topic, pulsar.MessageId.earliest, receiver_queue_size=1)
+    assert reader.has_message_available()
+    context.call("DELETE", f"{topic}/subscription/keep")
+    # The trim is done by the time that this later change of the topic's record is.
+    context.client.create_producer(topic, access_mode=pulsar.ProducerAccessMode.Exclusive).close()
+    expect(drain(reader)[-1].data(), records[-1].value, "the last message")
+    wait_until(lambda: not context.call("GET", f"{topic}/internalStats")["totalSize"], "the topic is trimmed")

@@ -266,6 +266,15 @@ impl ManagedLedger {
         self.state().segments().first().is_some_and(|first| Position::new(first.id(), first.last()) < to)
     }
 
+    /// Whether the transaction that removes a ledger has been sent, so that nothing can keep the ledger any longer.
+    #[must_use]
+    pub fn is_being_trimmed(&self, ledger: LedgerId) -> bool {
+        let state = self.state();
+        let count = self.writes.trimming() as u64;
+        count > 0
+            && state.segment(ledger).is_some_and(|it| it.before.ledgers < state.list.start().ledgers + count)
+    }
+
     /// When [`Self::trim`] could next remove a ledger, in ms since 1970. `None` if the passing of time alone
     /// will not make a ledger trimmable.
     #[must_use]

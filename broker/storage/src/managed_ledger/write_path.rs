@@ -129,6 +129,11 @@ impl WritePath {
         }
     }
 
+    /// The number of ledgers that the transaction in flight removes.
+    pub(super) fn trimming(&self) -> usize {
+        self.committing.as_ref().map_or(0, |(pending, _)| pending.update.change.trim)
+    }
+
     pub(super) fn trim(&mut self, cx: &Context, durable_floor: Option<Position>, retention: Retention) {
         if self.trim_limits.replace((durable_floor, retention)) != self.trim_limits {
             // The new limits may not need the ledgers for which a trim waits.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `subscription` | one subscription: its consumers, dispatcher and acknowledgement state |
 //! | `table` | all subscriptions of the topic, and the positions that protect ledgers from trimming |
+//! | `announced` | keeping the last message for the readers that wait for it |
 //! | `tracked_map` | which subscriptions a turn must visit |
 //! | `attach` | creating and deleting subscriptions, adding and removing consumers |
 //! | `delivery` | reading entries and passing them to consumers |
@@ -31,6 +32,7 @@
 
 mod acks;
 pub(super) mod admin;
+mod announced;
 mod attach;
 mod backpressure;
 pub(super) mod browse;

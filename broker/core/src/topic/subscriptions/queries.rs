@@ -19,12 +19,12 @@ const HOLES_SHOWN: usize = 100;
 
 /// Returns the last message id, and the mark-delete position of a subscription.
 pub(in crate::topic) fn last_message(
-    subs: &Subscriptions,
+    subs: &mut Subscriptions,
     topic: &mut TopicState,
     subscription: Option<&SubscriptionName>,
     reply: Reply<LastMessage>,
 ) {
-    let sub = subscription.and_then(|name| subs.get(name));
+    let sub = subscription.and_then(|name| subs.by_name.get(name));
     let mark_delete = sub.map(|sub| mark_delete(sub, topic));
     let empty = LastMessage { position: None, batch_index: None, mark_delete };
     // A reader would wait forever for a message that retention hides from it.
@@ -48,6 +48,13 @@ pub(in crate::topic) fn last_message(
         });
     }
     let Some(position) = topic.last_committed().filter(is_readable) else { return reply.send(Ok(empty)) };
+    if topic.log.ledgers().is_some_and(|ledgers| ledgers.is_being_trimmed(position.ledger)) {
+        return reply.send(Ok(empty));
+    }
+    if sub.is_some_and(|sub| subs.announced.add(sub, position, topic.mono())) {
+        // A queued trim must learn the new limit.
+        topic.trim_due = true;
+    }
     let last = move |batch_size: u32| LastMessage {
         position: Some(position),
         batch_index: batch_size.checked_sub(1).map(|index| index as i32),

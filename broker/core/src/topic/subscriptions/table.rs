@@ -1,5 +1,6 @@
 //! The subscriptions of a topic, by name and by consumer.
 
+use super::announced::Announced;
 use super::ephemeral_hold::EphemeralHold;
 use super::expiry::IdleTime;
 use super::redelivery_counts;
@@ -45,6 +46,7 @@ pub(in crate::topic) struct Subscriptions {
     pub(super) grants: Vec<(ConsumerKey, Box<dyn WriteGrant>)>,
     pub(super) subscribe_counts: SubscribeCounts,
     pub(super) ephemeral: Option<Box<EphemeralHold>>,
+    pub(super) announced: Announced,
     /// `None` unless the topic is replicated.
     pub(super) replication: Option<Box<Replication>>,
     /// A producer other than a replicator has connected since the topic was loaded.
@@ -74,6 +76,7 @@ impl Subscriptions {
             grants: Vec::new(),
             subscribe_counts: SubscribeCounts::default(),
             ephemeral: EphemeralHold::load(topic, attachments),
+            announced: Announced::default(),
             replication: None,
             has_had_producer: false,
             cursors,
@@ -168,9 +171,10 @@ impl Subscriptions {
         self.durable.minimum().into_iter().chain(self.creating.values().map(|new| new.start)).min()
     }
 
-    /// The first entry that the work queues of non-durable subscriptions need.
+    /// The first entry that non-durable subscriptions need: work queues, and readers that wait for the last message.
     pub(in crate::topic) fn ephemeral_floor(&self, topic: &TopicState) -> Option<Position> {
-        self.ephemeral.as_ref()?.floor(&self.by_name, topic)
+        let of_queues = self.ephemeral.as_ref().and_then(|hold| hold.floor(&self.by_name, topic));
+        of_queues.into_iter().chain(self.announced.floor()).min()
     }
 
     pub(in crate::topic) fn policies_changed(&mut self, topic: &TopicState) {
@@ -205,6 +209,7 @@ impl Subscriptions {
     /// Removes non-durable subscriptions whose readers did not return after a seek, and ends their hold.
     pub(in crate::topic) fn drop_absent_readers(&mut self, topic: &TopicState, now: Mono) {
         self.ephemeral.take_if(|hold| !hold.update(&self.by_name, topic, &self.cursors));
+        self.announced.update(&self.by_name, now);
         for (name, _) in self.awaiting_readers.extract_if(.., |_, until| *until <= now) {
             if self.by_name.get(&name).is_some_and(Subscription::is_abandoned) {
                 self.by_name.remove(&name);
@@ -222,6 +227,7 @@ impl Subscriptions {
             .copied()
             .chain(snapshot)
             .chain(hold)
+            .chain(self.announced.deadline())
             .chain(self.by_name.next_timer())
             .min()
     }
