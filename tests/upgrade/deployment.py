@@ -156,10 +156,15 @@ class Deployment(Endpoints, ExitStack):
             self.peer_server.kill()
 
     def require_authentication(self) -> None:
-        """Restarts the broker. It then accepts the tokens of `harness.security`, and `rest` no longer works."""
+        """Restarts the broker. It then accepts the tokens of `harness.security`, and `rest` no longer works.
+
+        A standalone server is also raised to the newest level, so that the old rules are checked at both levels.
+        """
         (key := self.directory / "secret.key").write_bytes(SECRET)
         role = "standalone" if isinstance(self.nodes, Server) else "broker"
         self.stop_broker()
+        if isinstance(self.nodes, Server):
+            self.attempt("admin", "cluster-level", "--raise", f"--data-dir={self.nodes.data_dir}").check_returncode()
         self.start_broker(variables(f"{role}_auth", token_secret_key_file=str(key), super_users="admin"))
 
     def attempt(self, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -394,6 +394,7 @@ impl From<NamespaceError> for RestError {
             | E::NotPartitioned(_)
             | E::TenantLimit(_)
             | E::Conflict => StatusCode::CONFLICT,
+            E::RoleTooExpensive(_) => StatusCode::BAD_REQUEST,
             E::PartitionsFewer { .. } => StatusCode::UNPROCESSABLE_ENTITY,
             E::PartitionCount(_) => StatusCode::NOT_ACCEPTABLE,
             E::PartitionOfPartition(_) | E::TooManyTopics(_) | E::Resolve(_) => {
@@ -419,6 +420,7 @@ impl From<SchemaError> for RestError {
             | SchemaError::TooComplex
             | SchemaError::UnknownType(_) => StatusCode::UNPROCESSABLE_ENTITY,
             SchemaError::Interrupted => StatusCode::SERVICE_UNAVAILABLE,
+            SchemaError::TenantLimit(_) => StatusCode::CONFLICT,
             SchemaError::TooManyVersions | SchemaError::NotCopied(_) => StatusCode::PRECONDITION_FAILED,
             SchemaError::Decode(_) => StatusCode::INTERNAL_SERVER_ERROR,
             SchemaError::Metadata(error) => return Self::metadata(error),

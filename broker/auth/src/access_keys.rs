@@ -21,7 +21,7 @@ pub struct AccessKey {
 impl AccessKey {
     pub(crate) fn find(records: LoginRecords<'_>, tenant: TenantName, id: &str) -> Option<Self> {
         let (user, record) = records.key_holder(&tenant, id)?;
-        let secret = record.access_keys.get(id)?.clone();
+        let secret = records.open_secret(record.access_keys.get(id)?)?;
         let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes());
         Some(Self { tenant, user, id: id.to_owned(), secret, key })
     }
@@ -36,6 +36,7 @@ impl AccessKey {
     /// Whether the user still has the key with this secret.
     pub(crate) fn is_current(&self, records: LoginRecords<'_>) -> bool {
         let user = records.user(&self.tenant, &self.user);
-        user.is_some_and(|it| it.access_keys.get(&self.id) == Some(&self.secret))
+        user.and_then(|it| records.open_secret(it.access_keys.get(&self.id)?))
+            .is_some_and(|it| it == self.secret)
     }
 }

@@ -99,6 +99,11 @@ pub trait Authenticator: Send + Sync {
     fn authenticate<'a>(&'a self, credentials: &'a Credentials)
     -> BoxFuture<'a, Result<Identity, AuthError>>;
 
+    /// Whether `user:password` has been accepted before, so that no hash is needed to accept it again.
+    fn has_verified(&self, _credentials: &[u8]) -> bool {
+        false
+    }
+
     /// A number that changes when keys or passwords change. Open connections are then verified again.
     fn version(&self) -> u64;
 }

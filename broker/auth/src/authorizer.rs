@@ -45,12 +45,11 @@ impl Authorizer {
         namespace: &NamespaceName,
         kind: ResourceType,
     ) -> Option<Vec<Acl>> {
-        let (Principal::Role(role), policies) = (principal, self.namespaces.policies(namespace)?) else {
-            return None;
-        };
+        let Principal::Role(role) = principal else { return None };
+        self.namespaces.policies(namespace)?;
+        let acls = self.namespaces.acls().of(namespace);
         let subject = Subject::new(role, Some(namespace.tenant()));
-        let rules: Vec<_> =
-            policies.acls.of(kind).iter().filter(|acl| subject.is_named_by(acl)).cloned().collect();
+        let rules: Vec<_> = acls.of(kind).iter().filter(|acl| subject.is_named_by(acl)).cloned().collect();
         let is_admin =
             || self.allows_role(role, Permission::TenantAdmin, &Resource::Tenant(namespace.tenant().clone()));
         (!rules.is_empty() && !is_admin()).then_some(rules)
@@ -76,9 +75,14 @@ impl Authorizer {
                 true
             }
             _ => {
-                let policies = resource.namespace().and_then(|name| self.namespaces.policies(name));
-                let is_granted = policies.is_some_and(|policies| {
-                    is_granted(NamespaceAccess { policies: &policies, subject }, permission, resource)
+                let is_granted = resource.namespace().is_some_and(|name| {
+                    let Some(policies) = self.namespaces.policies(name) else { return false };
+                    let all_acls = &self.namespaces.acls().of(name);
+                    is_granted(
+                        NamespaceAccess { policies: &policies, all_acls, subject },
+                        permission,
+                        resource,
+                    )
                 });
                 is_granted || is_tenant_admin()
             }

@@ -3,6 +3,7 @@
 use crate::audit::{Audit, RefusalCounts};
 use crate::authenticator::{AuthError, Authenticator, Credentials, Identity};
 use crate::authorizer::{Authorizer, Roles};
+use crate::hashing::Hashing;
 use crate::permission::{Permission, Resource};
 use crate::principal::{Principal, check_role_name};
 use crate::token;
@@ -13,6 +14,7 @@ use geminga_common::clock::Clock;
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::{OnFailure, TaskGroup};
+use geminga_common::tenant_pool::TenantPool;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -50,6 +52,7 @@ impl Gate {
         security: Security,
         namespaces: Namespaces,
         clock: Arc<dyn Clock>,
+        pool: TenantPool,
         tasks: &TaskGroup,
     ) -> Self {
         let Security { authenticator, roles } = security;
@@ -63,7 +66,7 @@ impl Gate {
         });
         Self {
             authenticator,
-            users: Users::default(),
+            users: Users(Hashing::new(pool)),
             authorizer: Authorizer { roles, namespaces },
             audit: Audit::default(),
             clock,

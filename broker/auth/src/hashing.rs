@@ -1,12 +1,13 @@
-//! Runs password hashes, which are slow by design, off the broker's threads and one at a time. A keyed digest of
-//! each user's valid password is kept, so that HTTP clients do not pay for every request.
+//! Verifies passwords, whose hashes are slow by design, in the tenant pool. A keyed digest of each user's valid password is
+//! kept, so that HTTP clients do not pay for every request.
 
 use crate::AuthError::{self, Refused, Unavailable};
 use crate::secrecy::{WRONG_PASSWORD, random};
 use aws_lc_rs::hmac;
-use std::sync::{Arc, OnceLock};
+use geminga_common::names::TenantName;
+use geminga_common::tenant_pool::{TenantPool, Turn};
+use std::sync::OnceLock;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// The longest `user:password`, in bytes.
 const CREDENTIALS_MAX: usize = 1024;
@@ -29,19 +30,20 @@ pub(crate) fn split(credentials: &[u8]) -> Result<(&str, &[u8]), AuthError> {
 
 pub(crate) struct Hashing {
     digest_key: hmac::Key,
-    turns: Arc<Semaphore>,
-}
-
-impl Default for Hashing {
-    fn default() -> Self {
-        Self {
-            digest_key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
-            turns: Arc::new(Semaphore::new(1)),
-        }
-    }
+    pool: TenantPool,
 }
 
 impl Hashing {
+    pub(crate) fn new(pool: TenantPool) -> Self {
+        Self { digest_key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()), pool }
+    }
+
+    /// Waits for the earlier logins of a tenant.
+    pub(crate) async fn turn(&self, tenant: Option<&TenantName>) -> Result<Turn, AuthError> {
+        let turn = tokio::time::timeout(QUEUE_TIMEOUT, self.pool.login_turn(tenant)).await;
+        turn.map_err(|_| Unavailable("too many passwords are being checked"))
+    }
+
     /// Whether this password has been verified before.
     pub(crate) fn is_verified(&self, password: &[u8], user: Option<&Verified>) -> bool {
         user.and_then(Verified::get)
@@ -51,23 +53,18 @@ impl Hashing {
     /// Verifies a password with `matches`, which runs for an unknown user too, so that the refusal takes as long.
     pub(crate) async fn verify(
         &self,
+        turn: &Turn,
         password: &[u8],
         user: Option<&Verified>,
         matches: impl FnOnce(&[u8]) -> bool + Send + 'static,
     ) -> Result<(), AuthError> {
-        if self.is_verified(password, user) {
-            return Ok(());
-        }
-        let turn = tokio::time::timeout(QUEUE_TIMEOUT, self.turns.clone().acquire_owned()).await;
-        let turn = turn.map_err(|_| Unavailable("too many passwords are being checked"))?;
-        // Another connection of this user may have been verified during the wait.
+        // Another connection of this user may have been verified during the wait for the turn.
         if self.is_verified(password, user) {
             return Ok(());
         }
         let copy = password.to_vec();
-        #[allow(clippy::disallowed_methods)] // computation, not disk work
-        let hashed = tokio::task::spawn_blocking(move || (matches(&copy), turn)).await;
-        let (is_valid, _turn) = hashed.map_err(|_| Unavailable("the broker is stopping"))?;
+        let is_valid =
+            turn.run(move || matches(&copy)).await.map_err(|_| Unavailable("the broker is stopping"))?;
         let digest =
             || hmac::sign(&self.digest_key, password).as_ref().try_into().expect("SHA-256 has 32 bytes");
         user.filter(|_| is_valid).ok_or(Refused(WRONG_PASSWORD))?.get_or_init(digest);

@@ -68,6 +68,10 @@ impl Authenticator for Methods {
         })
     }
 
+    fn has_verified(&self, credentials: &[u8]) -> bool {
+        self.passwords.as_ref().is_some_and(|passwords| passwords.has_verified(credentials))
+    }
+
     fn version(&self) -> u64 {
         self.keys.version() + self.oidc.version() + self.passwords.as_ref().map_or(0, Passwords::version)
     }

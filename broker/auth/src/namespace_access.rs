@@ -5,7 +5,7 @@
 
 use crate::subject::Subject;
 use geminga_broker_catalog::acls::{
-    Acl, CLUSTER_NAME, Operation, PatternType, ResourceType, Verdict, WILDCARD, leave_out_names,
+    Acl, Acls, CLUSTER_NAME, Operation, PatternType, ResourceType, Verdict, WILDCARD, leave_out_names,
 };
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::reserved::{
@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Copy)]
 pub(crate) struct NamespaceAccess<'a> {
     pub(crate) policies: &'a Policies,
+    pub(crate) all_acls: &'a Acls,
     pub(crate) subject: Subject<'a>,
 }
 
@@ -43,13 +44,13 @@ fn or_granted(verdict: Verdict, is_granted: impl FnOnce() -> bool) -> bool {
 
 impl<'a> NamespaceAccess<'a> {
     pub(crate) fn verdict(self, resource: ResourceType, name: &str, operation: Operation) -> Verdict {
-        self.policies.acls.decide(resource, name, operation, &|acl| self.subject.is_named_by(acl))
+        self.all_acls.decide(resource, name, operation, &|acl| self.subject.is_named_by(acl))
     }
 
     /// The role's ACLs that decide an operation on some resource of a kind.
     fn acls(self, resource: ResourceType, operation: Operation) -> impl Iterator<Item = &'a Acl> {
         let is_relevant = move |acl: &&Acl| acl.applies_to(operation) && self.subject.is_named_by(acl);
-        self.policies.acls.of(resource).iter().filter(is_relevant)
+        self.all_acls.of(resource).iter().filter(is_relevant)
     }
 
     /// The verdict on all resources of a kind together.
@@ -59,7 +60,7 @@ impl<'a> NamespaceAccess<'a> {
             (false, PatternType::Literal) if acl.name == WILDCARD => Verdict::Allowed,
             (false, _) => Verdict::Unmatched,
         });
-        let is_covered = !self.policies.acls.of(resource).is_empty();
+        let is_covered = !self.all_acls.of(resource).is_empty();
         of_each.max().unwrap_or(if is_covered { Verdict::Unmatched } else { Verdict::Uncovered })
     }
 
@@ -87,7 +88,7 @@ impl<'a> NamespaceAccess<'a> {
     fn is_limited_to_filters(self, operation: Operation) -> bool {
         let kind = ResourceType::MqttTopic;
         matches!(operation, Operation::Read | Operation::Write)
-            && self.policies.acls.of(kind).iter().any(|acl| self.subject.is_named_by(acl))
+            && self.all_acls.of(kind).iter().any(|acl| self.subject.is_named_by(acl))
             && leave_out_names(self.acls(kind, operation))
     }
 

@@ -4,6 +4,8 @@ use crate::AuthError::{self, Refused};
 use crate::check_role_name;
 use crate::hashing::{self, Hashing, Verified};
 use crate::secrecy::WRONG_PASSWORD;
+use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::tenant_pool::TenantPool;
 use geminga_common::watched_files::{File, FileError, Watched};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -71,12 +73,20 @@ impl Passwords {
     pub(crate) fn watch(path: &Path) -> Result<Self, FileError> {
         Ok(Self {
             users: Watched::load(vec![path.to_owned()], |files| parse(&files[0]))?,
-            hashing: Hashing::default(),
+            // The file has no tenants. The logins of tenants reach it in their turns, and so need no other turn here.
+            hashing: Hashing::new(TenantPool::new(LowPriorityPool::inline())),
         })
     }
 
     pub(crate) fn version(&self) -> u64 {
         self.users.version()
+    }
+
+    /// Whether `user:password` has been verified before.
+    pub(crate) fn has_verified(&self, credentials: &[u8]) -> bool {
+        hashing::split(credentials).is_ok_and(|(name, password)| {
+            self.hashing.is_verified(password, self.users.get().get(name).map(|user| &user.verified))
+        })
     }
 
     /// Verifies `user:password` and returns the user's name.
@@ -85,9 +95,11 @@ impl Passwords {
         let user = users.get(name);
         // For an unknown user, compute another user's hash, so that the refusal takes as long.
         let hash = user.or(users.values().next()).ok_or(Refused(WRONG_PASSWORD))?.hash.clone();
-        self.hashing
-            .verify(password, user.map(|it| &it.verified), move |password| hash.matches(password))
-            .await?;
+        let verified = user.map(|it| &it.verified);
+        if !self.hashing.is_verified(password, verified) {
+            let turn = self.hashing.turn(None).await?;
+            self.hashing.verify(&turn, password, verified, move |password| hash.matches(password)).await?;
+        }
         Ok(name.into())
     }
 }

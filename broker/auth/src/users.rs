@@ -65,8 +65,7 @@ fn locate<'a>(login: &'a str, default: Option<&TenantName>) -> Option<(TenantNam
 }
 
 /// Verifies the credentials of users.
-#[derive(Default)]
-pub(crate) struct Users(Hashing);
+pub(crate) struct Users(pub(crate) Hashing);
 
 impl Users {
     pub(crate) fn proof(records: LoginRecords<'_>, proof: &scram::Proof) -> Result<Identity, AuthError> {
@@ -91,14 +90,23 @@ impl Users {
             return configured.authenticate(&plain).await;
         }
         let (login, password) = hashing::split(credentials)?;
-        let found = locate(login, default).and_then(|(tenant, name)| {
-            records.user(&tenant, name).map(|user| (identity(&tenant, name), user))
-        });
+        let located = locate(login, default).filter(|(tenant, _)| records.has_tenant(tenant));
+        let found = located
+            .as_ref()
+            .and_then(|(tenant, name)| Some((identity(tenant, name), records.user(tenant, name)?)));
         let verified = found.as_ref().map(|(_, user)| &user.verified);
-        if !self.0.is_verified(password, verified) {
-            match configured.authenticate(&plain).await {
-                Err(AuthError::Refused(_)) => {}
-                result => return result,
+        let is_verified = || self.0.is_verified(password, verified);
+        if !is_verified() {
+            if configured.has_verified(credentials) {
+                return configured.authenticate(&plain).await;
+            }
+            let turn = self.0.turn(located.as_ref().map(|(tenant, _)| tenant)).await?;
+            // Another connection of this user may have been verified during the wait.
+            if !is_verified() {
+                match configured.authenticate(&plain).await {
+                    Err(AuthError::Refused(_)) => {}
+                    result => return result,
+                }
             }
             let stored = found.as_ref().map_or_else(
                 || {
@@ -110,7 +118,7 @@ impl Users {
             );
             let matches =
                 move |password: &[u8]| stored.iter().any(|(kind, it)| scram::matches(*kind, it, password));
-            self.0.verify(password, verified, matches).await?;
+            self.0.verify(&turn, password, verified, matches).await?;
         }
         found.map(|(identity, _)| identity).ok_or(AuthError::Refused(WRONG_PASSWORD))
     }

@@ -113,6 +113,7 @@ pub enum RecordKind {
     TopicSettings = 8,
     Schema = 9,
     Subject = 10,
+    Acl = 11,
 }
 
 impl RecordKind {

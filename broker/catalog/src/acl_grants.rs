@@ -1,8 +1,8 @@
 //! Shows the grants of a namespace as ACLs, and its simple ACLs as grants, so that the tools of either kind see and
 //! can remove what the others have allowed.
 
-use crate::acls::{Acl, Operation, PatternType, ResourceType, WILDCARD};
-use crate::policies::{AuthAction, AuthPolicies, Policies};
+use crate::acls::{Acl, Acls, Operation, PatternType, ResourceType, WILDCARD};
+use crate::policies::{AuthAction, AuthPolicies};
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,31 +90,22 @@ impl AuthPolicies {
     }
 }
 
-impl Policies {
-    /// The ACLs, including those that stand for grants.
+impl Acls {
+    /// These ACLs, and those that stand for `grants`.
     #[must_use]
-    pub fn all_acls(&self) -> BTreeSet<Acl> {
-        self.acls.all().iter().cloned().chain(self.auth_policies.as_acls()).collect()
+    pub fn with_grants(&self, grants: &AuthPolicies) -> BTreeSet<Acl> {
+        self.all().iter().cloned().chain(grants.as_acls()).collect()
     }
+}
 
-    /// The grants, including those that stand for ACLs.
+impl AuthPolicies {
+    /// These grants, and those that stand for `acls`.
     #[must_use]
-    pub fn all_grants(&self, namespace: &NamespaceName) -> AuthPolicies {
-        let mut grants = self.auth_policies.clone();
-        for acl in self.acls.all() {
+    pub fn with_acls(&self, namespace: &NamespaceName, acls: &Acls) -> Self {
+        let mut grants = self.clone();
+        for acl in acls.all() {
             grants.add(namespace, acl);
         }
         grants
-    }
-
-    /// Removes the ACLs that are shown as grants on a resource, of the selected roles. Returns whether there were any.
-    pub fn remove_acls_of_grant(
-        &mut self,
-        resource: ResourceType,
-        name: &str,
-        is_role: impl Fn(&str) -> bool,
-    ) -> bool {
-        let is_grant = |acl: &Acl| acl.resource == resource && acl.name == name && !acl.actions().is_empty();
-        !self.acls.remove(|acl| is_grant(acl) && is_role(&acl.role)).is_empty()
     }
 }

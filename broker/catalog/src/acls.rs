@@ -1,7 +1,7 @@
 //! The access control lists of a namespace. They have the resources, patterns and operations of Kafka's, and the names
 //! that only MQTT or AMQP has.
 
-use crate::name_pattern::NamePattern;
+use crate::name_pattern::{Classes, NamePattern, NamePatternError};
 use crate::user_roles::user_of_role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -13,7 +13,7 @@ pub const WILDCARD: &str = "*";
 pub const CLUSTER_NAME: &str = "kafka-cluster";
 /// The most ACLs of a namespace.
 const ACLS_MAX: usize = 5_000;
-/// The most bytes of their names and roles, so that the namespace's record fits the metadata store.
+/// The most bytes of their names and roles. Below cluster level 8, they must fit into the namespace's record.
 const TEXT_BYTES_MAX: usize = 300 << 10;
 const NAME_BYTES_MAX: usize = 1024;
 
@@ -124,9 +124,7 @@ impl Acl {
     pub fn check_name(&self) -> Result<(), &'static str> {
         use Operation::{All, Create, Read, Write};
         match (self.resource, self.pattern, self.operation) {
-            (ResourceType::Amqp, PatternType::Literal, All | Create | Read | Write) => {
-                return NamePattern::new(&self.name).map(drop);
-            }
+            (ResourceType::Amqp, PatternType::Literal, All | Create | Read | Write) => return Ok(()),
             (ResourceType::Amqp, ..) => {
                 return Err("an AMQP ACL has no prefix, and the operation create, read, write or all");
             }
@@ -148,9 +146,30 @@ impl Acl {
         Ok(())
     }
 
+    /// Compiles the regular expression of a new AMQP ACL. Others have none.
+    pub fn check_pattern(&self, classes: Classes) -> Result<(), NamePatternError> {
+        if self.resource == ResourceType::Amqp {
+            NamePattern::new(&self.name, classes).map(drop)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn text_bytes(&self) -> usize {
+        self.name.len() + self.role.len()
+    }
+
     fn key(&self) -> (ResourceType, PatternType, &[u8]) {
         (self.resource, self.pattern, self.name.as_bytes())
     }
+}
+
+/// Checks the number of a namespace's ACLs, and the bytes of their names and roles.
+pub(crate) fn check_size(count: usize, text_bytes: usize) -> Result<(), &'static str> {
+    if count > ACLS_MAX || text_bytes > TEXT_BYTES_MAX {
+        return Err("a namespace has at most 5000 ACLs, with 300 KiB of names and roles. Use prefixes");
+    }
+    Ok(())
 }
 
 /// Whether a role's ACLs on topic filters for one operation leave out some names.
@@ -220,19 +239,26 @@ impl Acls {
         &self.0[self.0.partition_point(|acl| acl.resource < resource)..end]
     }
 
-    /// Adds an ACL unless it exists. Fails at the namespace's limit.
-    pub fn insert(&mut self, acl: &Acl) -> Result<(), &'static str> {
-        let Err(at) = self.0.binary_search(acl) else { return Ok(()) };
-        let bytes: usize = self.0.iter().chain([acl]).map(|it| it.name.len() + it.role.len()).sum();
-        if self.0.len() >= ACLS_MAX || bytes > TEXT_BYTES_MAX {
-            return Err("a namespace has at most 5000 ACLs, with 300 KiB of names and roles. Use prefixes");
+    /// Whether an ACL is among them.
+    #[must_use]
+    pub fn contains(&self, acl: &Acl) -> bool {
+        self.0.binary_search(acl).is_ok()
+    }
+
+    /// Adds an ACL, even if an equal one exists.
+    pub(crate) fn insert(&mut self, acl: Acl) {
+        self.0.insert(self.0.partition_point(|other| *other <= acl), acl);
+    }
+
+    /// Removes one ACL that is equal to `acl`.
+    pub(crate) fn remove_one(&mut self, acl: &Acl) {
+        if let Ok(at) = self.0.binary_search(acl) {
+            self.0.remove(at);
         }
-        self.0.insert(at, acl.clone());
-        Ok(())
     }
 
     /// Removes the selected ACLs and returns them.
-    pub fn remove(&mut self, is_selected: impl Fn(&Acl) -> bool) -> Vec<Acl> {
+    pub(crate) fn remove(&mut self, is_selected: impl Fn(&Acl) -> bool) -> Vec<Acl> {
         self.0.extract_if(.., |acl| is_selected(acl)).collect()
     }
 
@@ -298,8 +324,7 @@ mod tests {
                 let pattern = [PatternType::Literal, PatternType::Prefixed][rng.below(2) as usize];
                 let operation = [Operation::Read, Operation::Write][rng.below(2) as usize];
                 let resource = [ResourceType::Topic, ResourceType::Group][rng.below(2) as usize];
-                acls.insert(&Acl { resource, ..acl(pattern, &name(rng), operation, rng.below(4) == 0) })
-                    .unwrap();
+                acls.insert(Acl { resource, ..acl(pattern, &name(rng), operation, rng.below(4) == 0) });
             }
             for _ in 0..50 {
                 let (resource, name) =
@@ -324,13 +349,10 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_form_does_not_change_and_its_size_is_limited() {
+    fn the_stored_form_does_not_change() {
         let mut acls = Acls::default();
-        acls.insert(&acl(PatternType::Prefixed, "t", Operation::AlterConfigs, true)).unwrap();
+        acls.insert(acl(PatternType::Prefixed, "t", Operation::AlterConfigs, true));
         let stored = r#"{"resource":"topic","pattern":"prefixed","name":"t","role":"r","operation":"alter-configs","deny":true}"#;
         assert_eq!(crate::encode(&acls), format!(r#"{{"v":1,"r":[{stored}]}}"#));
-        let long =
-            |number: usize| acl(PatternType::Literal, &format!("{number:01000}"), Operation::All, false);
-        assert_eq!((0..).take_while(|number| acls.insert(&long(*number)).is_ok()).count(), 306);
     }
 }

@@ -2,8 +2,10 @@
 
 use crate::error::NamespaceError;
 use crate::record_cache::WriteResult;
+use crate::registry::metadata_quota::{Admission, MetadataQuota};
 use bytes::Bytes;
 use geminga_common::metadata::{MetaError, MetadataStore, Record, Txn, TxnOutcome};
+use geminga_common::names::TenantName;
 
 /// Maximum attempts of a compare-and-set before it fails with a conflict.
 pub(crate) const ATTEMPTS: usize = 32;
@@ -23,15 +25,49 @@ pub(crate) async fn update(
     key: &str,
     decide: &mut (dyn FnMut(Option<Record>) -> Result<Step, NamespaceError> + Send),
 ) -> Result<WriteResult, NamespaceError> {
+    update_within(store, key, None, decide).await
+}
+
+/// The quota that a record's growth counts against.
+#[derive(Clone, Copy)]
+pub(crate) struct Charge<'a> {
+    pub(crate) quota: MetadataQuota<'a>,
+    pub(crate) tenant: &'a TenantName,
+    /// A record of up to this size is never refused.
+    pub(crate) free_bytes: usize,
+}
+
+impl Charge<'_> {
+    /// `old` and `new` are the sizes of the value, if the record exists.
+    pub(crate) async fn admit(
+        self,
+        key: &str,
+        old: Option<usize>,
+        new: Option<usize>,
+    ) -> Result<Admission, NamespaceError> {
+        let size = |value: Option<usize>| value.map_or(0, |bytes| key.len() + bytes);
+        let growth = if new > Some(self.free_bytes) { size(new).saturating_sub(size(old)) } else { 0 };
+        self.quota.admit(self.tenant, growth).await
+    }
+}
+
+/// Like [`update`], within a quota.
+pub(crate) async fn update_within(
+    store: &dyn MetadataStore,
+    key: &str,
+    charge: Option<Charge<'_>>,
+    decide: &mut (dyn FnMut(Option<Record>) -> Result<Step, NamespaceError> + Send),
+) -> Result<WriteResult, NamespaceError> {
     for _ in 0..ATTEMPTS {
         let found = store.get(key).await?;
-        match decide(found)? {
-            Step::Unchanged => return Ok(WriteResult::Unchanged),
-            Step::Write(txn, value) => {
-                if let Some(applied) = commit(store, key, txn, value).await? {
-                    return Ok(applied);
-                }
-            }
+        let old_size = found.as_ref().map(|record| record.value.len());
+        let Step::Write(txn, value) = decide(found)? else { return Ok(WriteResult::Unchanged) };
+        let _admitted = match charge {
+            Some(charge) => Some(charge.admit(key, old_size, value.as_ref().map(Bytes::len)).await?),
+            None => None,
+        };
+        if let Some(applied) = commit(store, key, txn, value).await? {
+            return Ok(applied);
         }
     }
     Err(NamespaceError::Conflict)

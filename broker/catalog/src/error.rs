@@ -7,7 +7,9 @@
 use crate::TenantLimit;
 use crate::codec::DecodeError;
 use crate::creation::ResolveError;
+use crate::namespace_acls::ROLE_WEIGHT_MAX;
 use crate::partitioned::PARTITIONS_MAX;
+use geminga_common::error::Code;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 
@@ -64,7 +66,13 @@ pub enum NamespaceError {
     /// The namespace has as many topics as its policy allows.
     #[error("Exceed maximum number of topics in namespace.")]
     TooManyTopics(NamespaceName),
-    /// The tenant's quota does not allow more topics.
+    /// The patterns of a role's AMQP ACLs would have this weight together.
+    #[error(
+        "{code}: the role's patterns would have a weight of {0}, and the limit is {ROLE_WEIGHT_MAX}. Use fewer or simpler patterns",
+        code = Code::PATTERN_TOO_EXPENSIVE
+    )]
+    RoleTooExpensive(usize),
+    /// The tenant's quota does not allow it.
     #[error(transparent)]
     TenantLimit(TenantLimit),
     /// The resource group does not exist.

@@ -5,7 +5,9 @@
 //! |---|---|
 //! | `registry` | [`Namespaces`]: the cached records, and the operations on each kind of record |
 //! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
-//! | [`acls`], [`client_quotas`] | the parts of a namespace's record that Kafka's tools manage |
+//! | [`acls`], [`client_quotas`] | the rules and rates that Kafka's tools manage |
+//! | `namespace_acls`, `name_pattern` | all ACLs of a namespace in memory; RabbitMQ's regular expressions and their cost |
+//! | `secrets` | the encryption of access secrets and of the logins of mirrors |
 //! | `acl_grants`, `user_roles` | grants as ACLs, and the reverse; the roles of the tenants' users |
 //! | [`clusters`] | the names, addresses and credentials of other clusters |
 //! | `creation` | rules for loading and auto-creating topics |
@@ -38,12 +40,14 @@ pub mod lenient_json;
 mod listing;
 pub mod mirrors;
 mod name_pattern;
+mod namespace_acls;
 mod partitioned;
 mod policies;
 mod policy_values;
 mod record_cache;
 mod registry;
 pub mod reserved;
+mod secrets;
 mod tenant_limit;
 mod topic_directory;
 mod topic_lists;
@@ -59,7 +63,8 @@ pub use codec::{DecodeError, decode, encode};
 pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
 pub use error::NamespaceError;
 pub use listing::{DomainMode, Pattern, PatternError, filter_topics, is_listed, topics_hash};
-pub use name_pattern::NamePattern;
+pub use name_pattern::{Classes, NamePattern, NamePatternError, with_ascii_classes};
+pub use namespace_acls::{AclPattern, NamespaceAcls};
 pub use partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 pub use policies::{AuthAction, AuthPolicies, Policies, SubscriptionAuthMode, SubscriptionTypeName, Tenant};
 pub use policy_values::{
@@ -70,6 +75,7 @@ pub use policy_values::{
 };
 pub use record_cache::{RecordCache, UntypedCache};
 pub use registry::Namespaces;
+pub use registry::acl_records::{AclChange, AclRecords, AclSelection};
 pub use registry::backup_holds::{BackupHolds, is_in_scope};
 pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
@@ -77,18 +83,21 @@ pub use registry::incarnations::Incarnations;
 pub use registry::login_records::{
     Account, LoginRecords, RevokedToken, ScramCredential, ScramMechanism, User,
 };
+pub use registry::metadata_quota::{Admission, MetadataQuota};
 pub use registry::non_persistent::NonPersistentRecords;
 pub use registry::placement_records::{
     IsolationPolicy, PlacementPolicies, PlacementRecords, whole_name_pattern,
 };
-pub use registry::quota_records::{QuotaRecords, ResourceGroup, TenantQuota};
+pub use registry::quota_records::{MetadataLimits, QuotaRecords, ResourceGroup, TenantQuota};
 pub use registry::restores::{RestoreRecord, Restores};
+pub use registry::secret_records::{SecretRecords, SecretsStatus};
 pub use registry::settings::{BrokerSettings, SettingError, SettingRecords};
 pub use registry::sweep::{Deleted, Sweep, Sweeper};
 pub use registry::topics::Deletion;
+pub use secrets::{Encrypted, MissingKey, Secret, SecretKeys};
 pub use tenant_limit::TenantLimit;
 pub use topic_directory::{TopicDescription, TopicDirectory};
 pub use topic_lists::TopicLists;
-pub use topic_lists::{TopicListUpdate, TopicListWatcher};
+pub use topic_lists::{TopicListUpdate, TopicListWatcher, WatchError};
 pub use topic_policies::{TopicPolicies, TopicRecord};
 pub use user_roles::{user_of_role, user_role};

@@ -1,7 +1,9 @@
 //! The hash of a topic list and the topic pattern filter. Both must match what Pulsar clients compute.
 
+use crate::name_pattern::with_ascii_classes;
 use crate::reserved::holds_waiting_messages;
 use geminga_common::names::{Domain, TopicName};
+use geminga_common::tenant_pool::CpuBudget;
 use regex::Regex;
 
 /// Whether clients see a topic in their listings. Pattern consumers must not receive uncommitted or delayed messages.
@@ -58,12 +60,13 @@ pub struct Pattern(Regex);
 pub struct PatternError(#[from] regex::Error);
 
 impl Pattern {
-    /// Compiles a client's pattern, ignoring a leading domain.
+    /// Compiles a client's pattern, ignoring a leading domain. As in Java, classes such as `\w` are ASCII.
     ///
     /// # Errors
     /// The syntax is unsupported or the pattern is too large.
     pub fn new(pattern: &str) -> Result<Self, PatternError> {
         let bare = pattern.split_once("://").map_or(pattern, |(_, rest)| rest);
+        let bare = with_ascii_classes(bare, "dsw");
         let regex =
             regex::RegexBuilder::new(&format!("^(?:{bare})$")).size_limit(COMPILED_BYTES_MAX).build()?;
         Ok(Self(regex))
@@ -76,8 +79,14 @@ impl Pattern {
     }
 }
 
-/// Returns the topics that match, in their original order.
+/// Returns the topics that match, in their original order. `None` if that takes too long. Run it in the tenant pool.
 #[must_use]
-pub fn filter_topics(topics: Vec<TopicName>, pattern: &Pattern) -> Vec<TopicName> {
-    topics.into_iter().filter(|topic| pattern.matches(topic)).collect()
+pub fn filter_topics<'a>(
+    topics: impl IntoIterator<Item = &'a TopicName>,
+    pattern: &Pattern,
+) -> Option<Vec<TopicName>> {
+    let budget = CpuBudget::start();
+    let checked = topics.into_iter().take_while(|_| budget.allows_more());
+    let matching = checked.filter(|topic| pattern.matches(topic)).cloned().collect();
+    (!budget.is_spent()).then_some(matching)
 }

@@ -24,6 +24,9 @@ pub struct Tenant {
     /// Clusters that the tenant's namespaces may use.
     #[serde(default, deserialize_with = "lenient_json::or_default")]
     pub allowed_clusters: BTreeSet<String>,
+    /// Whether it was created at cluster level 8 or above, and so has default quotas for metadata. The admin API hides it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_quota: bool,
 }
 
 /// An action that a role can be granted, named as in Pulsar.
@@ -179,7 +182,7 @@ policies! {
     /// A namespace that was created below cluster level 7 has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<u64>,
-    /// The access control lists. The admin API shows them under a path of their own.
+    /// The ACLs that were stored below cluster level 8. [`crate::AclRecords`] has all.
     #[serde(skip_serializing_if = "Acls::is_empty")]
     pub acls: Acls,
     /// The byte rates of Kafka clients. The admin API hides them.

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a record never returns to an older revision, even though a watch event and a local write can
 //! arrive in either order. A deletion therefore leaves a tombstone with its revision until the watch has
-//! passed that revision.
+//! passed that revision, and no read of the store is in progress whose result may be older.
 
 use crate::decode;
 use bytes::Bytes;
@@ -73,7 +73,8 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
         let records =
             Records { observers: Vec::new(), live: BTreeMap::new(), tombstones: BTreeMap::new(), version: 0 };
         let decode: Decoder = Box::new(move |bytes| Ok(Arc::new(decode(bytes)?)));
-        let untyped = Arc::new(UntypedCache { prefix, decode, records: RwLock::new(records) });
+        let untyped =
+            Arc::new(UntypedCache { prefix, decode, records: RwLock::new(records), reading: Arc::default() });
         Arc::new(Self { untyped, record: PhantomData })
     }
 
@@ -142,6 +143,8 @@ pub struct UntypedCache {
     prefix: String,
     decode: Decoder,
     records: RwLock<Records>,
+    /// Each read of the store holds a clone until it has applied its result.
+    reading: Arc<()>,
 }
 
 impl UntypedCache {
@@ -205,6 +208,7 @@ impl UntypedCache {
 
     /// Reads one record from the store. Returns whether the cache was behind.
     pub async fn refresh(&self, store: &dyn MetadataStore, key: &str) -> Result<bool, MetaError> {
+        let _reading = self.reading.clone();
         let cached = self.records.read().live.get(key).map(|(revision, _)| *revision);
         let found = store.get(key).await?;
         match (&found, cached) {
@@ -264,7 +268,9 @@ impl UntypedCache {
         };
         // Events arrive in revision order, so the cache's markers of deletions up to this revision are no
         // longer needed.
-        self.records.write().tombstones.retain(|_, at| *at > revision);
+        if Arc::strong_count(&self.reading) == 1 {
+            self.records.write().tombstones.retain(|_, at| *at > revision);
+        }
         true
     }
 
@@ -276,6 +282,7 @@ impl UntypedCache {
         prefix: &'a str,
     ) -> BoxFuture<'a, Result<(), MetaError>> {
         Box::pin(async move {
+            let _reading = self.reading.clone();
             let before: Vec<(String, Revision)> = self
                 .records
                 .read()
@@ -333,5 +340,19 @@ impl UntypedCache {
             }
             tokio::time::sleep(REOPEN_PAUSE).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_read_does_not_bring_a_deleted_record_back() {
+        let cache = RecordCache::with_decoder(String::new(), |_| Ok(()));
+        let _reading = cache.reading.clone();
+        cache.event(WatchEvent::Deleted("key".to_owned(), Revision(2)));
+        cache.put("key", Revision(1), b"");
+        assert!(cache.is_empty());
     }
 }

@@ -26,4 +26,17 @@ pub enum TenantLimit {
         code = Code::TENANT_CONNECTION_QUOTA
     )]
     Connections(TenantName, u64),
+    /// The tenant would have too many namespaces.
+    #[error(
+        "{code}: tenant {0} has reached its quota of {1} namespaces. Delete unused namespaces, or raise maxNamespaces.",
+        code = Code::TENANT_NAMESPACE_QUOTA
+    )]
+    Namespaces(TenantName, u64),
+    /// The tenant would have too many bytes of schemas, ACLs, users, policies and declarations.
+    #[error(
+        "{code}: tenant {0} would exceed its quota of {1} bytes of metadata. Delete unused schemas, ACLs, users or \
+         declarations, or raise maxMetadataBytes.",
+        code = Code::TENANT_METADATA_QUOTA
+    )]
+    Metadata(TenantName, u64),
 }

@@ -299,7 +299,8 @@ fn patterns_match_whole_names_without_domain_and_partition() {
     let topics: Vec<TopicName> =
         ["foo-1", "foo-2-partition-7", "xfoo-1", "non-persistent://public/default/foo-3"].map(topic).into();
     let pattern = Pattern::new("persistent://public/default/foo-\\d").unwrap();
-    let left: Vec<String> = filter_topics(topics, &pattern).iter().map(|t| t.local().to_owned()).collect();
+    let left: Vec<String> =
+        filter_topics(&topics, &pattern).unwrap().iter().map(|t| t.local().to_owned()).collect();
     assert_eq!(left, ["foo-1", "foo-2-partition-7", "foo-3"]);
     assert!(Pattern::new("(?=look)").is_err());
     assert!(Pattern::new("((a{1000}){1000}){1000}").is_err());

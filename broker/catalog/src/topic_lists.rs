@@ -4,11 +4,14 @@
 //! watcher. Partitions are taken from the partition counts, because a partition has no record before its
 //! first use.
 
-use crate::listing::{Pattern, is_listed, topics_hash};
+use crate::listing::{Pattern, PatternError, filter_topics, is_listed, topics_hash};
+use crate::name_pattern::NamePatternError;
 use crate::registry::Namespaces;
+use geminga_common::low_priority::Stopped;
 use geminga_common::metadata::{MetaError, WatchEvent, WatchStream, list_all_keys};
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::{OnFailure, TaskGroup};
+use geminga_common::tenant_pool::TenantPool;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -25,30 +28,55 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 type List = Arc<BTreeSet<TopicName>>;
 type SharedList = OnceCell<watch::Receiver<List>>;
 
+/// Why a watch has not started.
+#[derive(Debug, thiserror::Error)]
+pub enum WatchError {
+    /// The pattern does not compile.
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
+    /// Matching it with all topics takes too long.
+    #[error("{}", NamePatternError::TooSlow)]
+    TooSlow,
+    /// The topics cannot be listed.
+    #[error(transparent)]
+    Metadata(#[from] MetaError),
+    /// The broker is stopping.
+    #[error(transparent)]
+    Stopped(#[from] Stopped),
+}
+
 /// The lists of the namespaces that clients watch on this broker.
 pub struct TopicLists {
     namespaces: Namespaces,
     tasks: TaskGroup,
+    pool: TenantPool,
     lists: Mutex<HashMap<NamespaceName, Weak<SharedList>>>,
 }
 
 impl TopicLists {
     /// Creates the set, without any watch.
-    pub fn new(namespaces: Namespaces, tasks: TaskGroup) -> Self {
-        Self { namespaces, tasks, lists: Mutex::default() }
+    pub fn new(namespaces: Namespaces, tasks: TaskGroup, pool: TenantPool) -> Self {
+        Self { namespaces, tasks, pool, lists: Mutex::default() }
     }
 
     /// Watches the topics of a namespace that match a pattern.
     pub async fn watch(
         &self,
         namespace: &NamespaceName,
-        pattern: Pattern,
-    ) -> Result<TopicListWatcher, MetaError> {
+        pattern: String,
+    ) -> Result<TopicListWatcher, WatchError> {
         let shared = self.shared(namespace);
         let mut lists = shared.get_or_try_init(|| self.start(namespace)).await?.clone();
         let seen = lists.borrow_and_update().clone();
-        let matching = seen.iter().filter(|topic| pattern.matches(topic)).cloned().collect();
-        Ok(TopicListWatcher { _shared: shared, lists, pattern, seen, matching })
+        let topics = seen.clone();
+        let search = move || -> Result<_, WatchError> {
+            let pattern = Pattern::new(&pattern)?;
+            let matching = filter_topics(&*topics, &pattern).ok_or(WatchError::TooSlow)?;
+            Ok((Arc::new(pattern), matching.into_iter().collect()))
+        };
+        let (pattern, matching) = self.pool.run(namespace.tenant(), search).await??;
+        let pool = self.pool.clone();
+        Ok(TopicListWatcher { _shared: shared, lists, pool, pattern, seen, matching })
     }
 
     fn shared(&self, namespace: &NamespaceName) -> Arc<SharedList> {
@@ -178,7 +206,8 @@ pub struct TopicListUpdate {
 pub struct TopicListWatcher {
     _shared: Arc<SharedList>,
     lists: watch::Receiver<List>,
-    pattern: Pattern,
+    pool: TenantPool,
+    pattern: Arc<Pattern>,
     seen: List,
     matching: BTreeSet<TopicName>,
 }
@@ -196,13 +225,23 @@ impl TopicListWatcher {
         topics_hash(self.matching.iter().map(TopicName::as_str))
     }
 
+    /// The topics that match. It has no budget, because a client cannot be told that an update is incomplete.
+    async fn select(&self, mut topics: Vec<TopicName>) -> Option<Vec<TopicName>> {
+        let Some(tenant) = topics.first().map(|topic| topic.tenant().clone()) else { return Some(topics) };
+        let pattern = self.pattern.clone();
+        let search = move || {
+            topics.retain(|topic| pattern.matches(topic));
+            topics
+        };
+        self.pool.run(&tenant, search).await.ok()
+    }
+
     /// Waits until the matching topics change. Returns `None` when the broker stops.
     pub async fn next(&mut self) -> Option<TopicListUpdate> {
         loop {
             self.lists.changed().await.ok()?;
             let current = self.lists.borrow_and_update().clone();
-            let created = current.difference(&self.seen).filter(|topic| self.pattern.matches(topic));
-            let created: Vec<_> = created.cloned().collect();
+            let created = self.select(current.difference(&self.seen).cloned().collect()).await?;
             let deleted: Vec<_> = self.matching.extract_if(.., |topic| !current.contains(topic)).collect();
             self.matching.extend(created.iter().cloned());
             self.seen = current;
@@ -223,8 +262,10 @@ mod tests {
     async fn watchers_share_one_list_that_a_rewritten_record_does_not_change() {
         let (store, tasks) = (store(), TaskGroup::new());
         let namespaces = open(&store, &tasks).await;
-        let (lists, name) = (TopicLists::new(namespaces.clone(), tasks.clone()), topic("t"));
-        let watch = || lists.watch(name.namespace(), Pattern::new(".*").unwrap());
+        let pool = TenantPool::new(geminga_common::low_priority::LowPriorityPool::inline());
+        let lists = TopicLists::new(namespaces.clone(), tasks.clone(), pool);
+        let name = topic("t");
+        let watch = || lists.watch(name.namespace(), ".*".to_owned());
         let (mut first, second) = (watch().await.unwrap(), watch().await.unwrap());
         assert!(first.lists.same_channel(&second.lists));
 

@@ -1,6 +1,7 @@
 //! Passes published messages from one protocol to another, in the namespaces that have turned that on.
 
 use crate::error::TopicError;
+use crate::quota::Arrival;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
@@ -27,6 +28,8 @@ pub struct Bridged {
     pub ttl_ms: Option<u64>,
     /// Whether its publisher has asked for it to be stored.
     pub is_persistent: bool,
+    /// Whether it comes from a client.
+    pub arrival: Arrival,
 }
 
 /// Completes when a message is durable wherever it was routed.

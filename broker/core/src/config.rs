@@ -1,10 +1,14 @@
 //! A broker's settings. `docs/reference/configuration.md` is generated from the doc comments of the fields.
 
 use geminga_bookie_client::ledgers::StorageClass;
+use geminga_broker_catalog::SecretKeys;
 use geminga_broker_cluster::placement::BalancerConfig;
 use geminga_broker_dispatch::DispatchConfig;
 use geminga_common::config::ByteSize;
+use geminga_common::watched_files::{FileError, Watched};
 use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The version that the broker reports: the Pulsar release whose behaviour it offers.
@@ -98,6 +102,10 @@ pub struct Config {
     pub transaction_timeout_max_ms: u64,
     /// Detail of `/metrics`: `topic` has series for each topic and subscription, `namespace` only their sums.
     pub metrics_level: MetricsLevel,
+    /// File with the keys that [encrypt](../operations/security.md#stored-secrets) access secrets and the logins of mirrors:
+    /// one per line, each 32 bytes in base64. The first encrypts, and all decrypt. A changed file is reloaded within
+    /// seconds. Give all brokers the same keys.
+    pub secrets_key_file: PathBuf,
     /// Load balancing between the brokers of a cluster. The settings of the leader apply.
     pub balancer: BalancerConfig,
 }
@@ -136,6 +144,7 @@ impl Default for Config {
             replication_name: String::new(),
             max_message_size: ByteSize(5 << 20),
             is_message_size_explicit: false,
+            secrets_key_file: PathBuf::new(),
             publish_budget: ByteSize(64 << 20),
             publish_window: ByteSize(512 << 10),
             storage_class: DefaultClass::Bookkeeper,
@@ -172,6 +181,15 @@ pub struct OutOfRange {
 }
 
 impl Config {
+    /// Loads `secrets_key_file`, if it is set.
+    ///
+    /// # Errors
+    /// The file is missing or invalid.
+    pub fn secret_keys(&self) -> Result<Option<Arc<Watched<SecretKeys>>>, FileError> {
+        let path = Some(&self.secrets_key_file).filter(|path| !path.as_os_str().is_empty());
+        path.map(|path| SecretKeys::watch(path).map(Arc::new)).transpose()
+    }
+
     /// The name by which other clusters know this one.
     #[must_use]
     pub fn replication_name(&self) -> &str {

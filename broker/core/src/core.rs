@@ -131,7 +131,8 @@ impl Core {
             draining: CancellationToken::new(),
             policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
             namespaces: namespaces.clone(),
-            schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster, tenant_pool.clone()),
+            schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster, tenant_pool.clone())
+                .within_quotas(namespaces.clone()),
             quotas: Quotas::new(namespaces.clone(), &config, deps.clock.clone()),
             formats: plugins.formats,
             conversions: Default::default(),
@@ -148,7 +149,8 @@ impl Core {
             ids: AtomicU64::new(1),
             config: config.clone(),
         });
-        let start_gate = |it| Gate::start(it, namespaces.clone(), deps.clock.clone(), &deps.tasks);
+        let start_gate =
+            |it| Gate::start(it, namespaces.clone(), deps.clock.clone(), tenant_pool.clone(), &deps.tasks);
         let gate = deps.security.clone().map(start_gate);
         let assignment =
             Assignment::start(&deps.metadata, storage.keys.clone(), ownership.clone(), &deps.tasks).await?;
@@ -162,7 +164,11 @@ impl Core {
         let cluster = Arc::new(Cluster::new(storage.clone(), &deps));
         maintenance::follow_changes(&topics, lost);
         Ok(Arc::new(Self {
-            topic_lists: TopicLists::new(topics.bundles.namespaces.clone(), deps.tasks.clone()),
+            topic_lists: TopicLists::new(
+                topics.bundles.namespaces.clone(),
+                deps.tasks.clone(),
+                tenant_pool.clone(),
+            ),
             usage: UsageTracker::start(topics.clone(), deps.in_cluster).await?,
             balancing: Balancing::new(topics.clone(), cluster.clone()),
             schemas: topics.context.schemas.clone(),
@@ -426,6 +432,9 @@ async fn start_catalog(
 ) -> Result<Namespaces, NamespaceError> {
     let namespaces =
         Namespaces::start(deps.metadata.clone(), catalog_defaults(config, plugins), &deps.tasks).await?;
+    if let Some(keys) = &deps.secret_keys {
+        namespaces.secrets().use_keys(keys.clone());
+    }
     namespaces.bootstrap().await.map(|()| namespaces)
 }
 

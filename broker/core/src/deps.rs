@@ -4,6 +4,7 @@ use crate::format::EntryFormats;
 use crate::topic::replicator::Transport;
 use geminga_bookie_client::ledgers::Ledgers;
 use geminga_broker_auth::Security;
+use geminga_broker_catalog::SecretKeys;
 use geminga_broker_cluster::Addresses;
 use geminga_broker_rpc::PeerLink;
 use geminga_common::clock::Clock;
@@ -12,6 +13,7 @@ use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::session::Session;
 use geminga_common::tasks::TaskGroup;
+use geminga_common::watched_files::Watched;
 use geminga_offload::Tier;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -43,6 +45,8 @@ pub struct Deps {
     pub addresses: Addresses,
     /// Authentication methods and configured roles. With `None`, every client may do everything.
     pub security: Option<Security>,
+    /// The keys from [`crate::Config::secret_keys`].
+    pub secret_keys: Option<Arc<Watched<SecretKeys>>>,
     /// Other brokers may share the metadata, so their bundles must be recovered when they die.
     pub in_cluster: bool,
     /// The link to the other brokers; `None` in a standalone server.
@@ -108,6 +112,7 @@ impl Deps {
                 ..Addresses::default()
             },
             security: None,
+            secret_keys: None,
             in_cluster: false,
             link: None,
             repair: None,

@@ -147,6 +147,7 @@ impl TopicError {
             | SchemaError::UnknownType(_)
             | SchemaError::NotCopied(_)
             | SchemaError::TooManyVersions => Self::IncompatibleSchema(error.to_string()),
+            SchemaError::TenantLimit(limit) => Self::TenantLimit(limit),
             SchemaError::Metadata(error) => Self::metadata(&error),
             SchemaError::Decode(_) => Self::Metadata(Code::RECORD_UNREADABLE, error.to_string()),
             SchemaError::Interrupted => Self::NotReady,

@@ -8,7 +8,7 @@ pub use crate::quota::activity::{Activity, StorageActivity};
 use crate::quota::storage::Size;
 use crate::topic::TopicHandle;
 use crate::topics::Topics;
-use geminga_broker_catalog::{Changes, Namespaces, RecordCache, Scope, decode, encode};
+use geminga_broker_catalog::{Changes, MetadataLimits, Namespaces, RecordCache, Scope, decode, encode};
 use geminga_broker_cluster::ownership::orphans;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_common::ids::OwnerEpoch;
@@ -41,6 +41,22 @@ pub struct TenantUsage {
     pub offloaded_storage_size: u64,
     /// Topics, with each partition counted as one.
     pub topics: u64,
+}
+
+/// What a tenant uses, with its metadata.
+#[derive(Serialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FullUsage {
+    /// Traffic, storage and topics.
+    #[serde(flatten)]
+    pub usage: TenantUsage,
+    /// Namespaces.
+    pub namespaces: u64,
+    /// Bytes of schemas, ACLs, users, policies and AMQP declarations.
+    pub metadata_bytes: u64,
+    /// The limits of these two, including the defaults.
+    #[serde(flatten)]
+    pub limits: MetadataLimits,
 }
 
 /// One broker's figures for one tenant, as they are stored.
@@ -86,6 +102,10 @@ impl UsageTracker {
             Scope::Namespace(namespace) => Some(namespace.tenant().clone()),
             Scope::Cluster | Scope::Topic(_) => None,
         });
+        let context = Arc::downgrade(&this.topics.context);
+        let declared =
+            move |tenant: &TenantName| context.upgrade().map_or(0, |it| it.quotas.storage.declared(tenant));
+        this.namespaces().metadata_quota().count_declarations(declared);
         if in_cluster {
             this.watch_reports().await?;
         }

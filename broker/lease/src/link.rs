@@ -70,6 +70,9 @@ pub(crate) struct Open {
 pub(crate) enum Role {
     Publish {
         keeps_unclaimed: bool,
+        /// The storage quota does not refuse its messages.
+        #[serde(default)]
+        is_mover: bool,
     },
     Consume(Consume),
     Administer,

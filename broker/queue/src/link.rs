@@ -2,6 +2,7 @@
 
 use crate::types::{ConsumerOptions, DeleteIf, Outcome, QueueError, QueueSpec, Stats};
 use bytes::Bytes;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::{Kind, Opening, WithBody};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -35,6 +36,14 @@ pub(crate) enum Command {
     Cancel(u64),
     /// With the message's index.
     Settle(u64, Outcome),
+    /// Publishes a message that the storage quota does not refuse. It needs cluster level 8.
+    Move(u64),
+}
+
+impl Command {
+    pub(crate) fn arrival(&self) -> Arrival {
+        if matches!(self, Self::Move(_)) { Arrival::Moved } else { Arrival::New }
+    }
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]

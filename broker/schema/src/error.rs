@@ -2,7 +2,7 @@
 
 use crate::compatibility::Incompatibility;
 use crate::types::SchemaType;
-use geminga_broker_catalog::DecodeError;
+use geminga_broker_catalog::{DecodeError, NamespaceError, TenantLimit};
 use geminga_common::error::Code;
 use geminga_common::low_priority::Stopped;
 use geminga_common::metadata::MetaError;
@@ -43,6 +43,9 @@ pub enum SchemaError {
     /// The topic has reached the maximum number of versions.
     #[error("the topic has reached the {VERSIONS_MAX} schema versions allowed")]
     TooManyVersions,
+    /// The tenant's quota has no room for the schema.
+    #[error(transparent)]
+    TenantLimit(TenantLimit),
     /// The topic converts schemas, and its subject does not take this one.
     #[error("{code}: the topic converts schemas, and the registry refuses this one: {0}", code = Code::INCOMPATIBLE_SCHEMA)]
     NotCopied(String),
@@ -63,6 +66,15 @@ pub enum SchemaError {
 impl From<Stopped> for SchemaError {
     fn from(_: Stopped) -> Self {
         Self::Interrupted
+    }
+}
+
+/// Converts the refusal of a quota.
+pub(crate) fn of_quota(error: NamespaceError) -> SchemaError {
+    match error {
+        NamespaceError::TenantLimit(limit) => SchemaError::TenantLimit(limit),
+        NamespaceError::Metadata(error) => error.into(),
+        _ => SchemaError::Interrupted,
     }
 }
 

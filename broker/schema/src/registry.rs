@@ -36,13 +36,36 @@ pub struct SchemaRegistry {
     store: Store,
     /// A request whose schema is byte for byte a stored one does not wait here.
     pub(crate) pool: TenantPool,
+    /// Has the tenants' quotas.
+    catalog: Option<Namespaces>,
 }
 
 impl SchemaRegistry {
     /// Creates a registry that uses the cluster's metadata store.
     #[must_use]
     pub fn new(store: Arc<dyn MetadataStore>, cluster: &str, pool: TenantPool) -> Self {
-        Self { store: Store::new(store, Keys::new(cluster)), pool }
+        Self { store: Store::new(store, Keys::new(cluster)), pool, catalog: None }
+    }
+
+    /// Counts new schemas against the tenants' quotas.
+    #[must_use]
+    pub fn within_quotas(self, catalog: Namespaces) -> Self {
+        Self { catalog: Some(catalog), ..self }
+    }
+
+    async fn append(&self, topic: &TopicName, head: Head, schema: &SchemaData) -> Result<bool, SchemaError> {
+        let bytes = self.store.version_bytes(topic, schema);
+        let _admitted = match &self.catalog {
+            Some(catalog) => Some(
+                catalog
+                    .metadata_quota()
+                    .admit(topic.tenant(), bytes)
+                    .await
+                    .map_err(crate::error::of_quota)?,
+            ),
+            None => None,
+        };
+        self.store.append(topic, head, schema).await
     }
 
     /// The subjects of a namespace.
@@ -158,7 +181,7 @@ impl SchemaRegistry {
                 if version.0 >= VERSIONS_MAX {
                     return Err(SchemaError::TooManyVersions);
                 }
-                if self.store.append(topic, head, schema).await? {
+                if self.append(topic, head, schema).await? {
                     return Ok(version);
                 }
             }

@@ -108,6 +108,11 @@ impl Store {
         Ok(records)
     }
 
+    /// The size of a version's record.
+    pub(crate) fn version_bytes(&self, topic: &TopicName, schema: &SchemaData) -> usize {
+        self.version_key(topic, SchemaVersion(0)).len() + encode_version(schema).len()
+    }
+
     /// Adds a schema as version `head.next`. Returns `false` if the head has changed since it was read.
     pub(crate) async fn append(
         &self,

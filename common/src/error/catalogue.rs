@@ -152,6 +152,15 @@ codes! {
         retry true, advice "Retry after the period of the \
         [`subscribeRate` policy](../operations/quotas.md#rate-policies), \
         or raise the limit.";
+    3014 TENANT_NAMESPACE_QUOTA: "the tenant has reached its namespace quota", pulsar 22, http 409, grpc 8,
+        retry false, advice "Delete unused namespaces, or raise `maxNamespaces` in the \
+        [tenant's quota](../operations/quotas.md#tenant-quotas).";
+    3015 TENANT_METADATA_QUOTA: "the tenant has reached its metadata quota", pulsar 22, http 409, grpc 8,
+        retry false, advice "Delete unused schemas, ACLs, users or declarations, or raise `maxMetadataBytes` in the \
+        [tenant's quota](../operations/quotas.md#tenant-quotas).";
+    3016 PATTERN_TOO_EXPENSIVE: "a pattern costs too much to compile or match", pulsar 22, http 400, grpc 3,
+        retry false, advice "Use fewer lookarounds and smaller repeat counts, and start the pattern with `^`. See the \
+        [limits of patterns](protocol-limits.md#patterns).";
     3020 BOOKIE_SLOW: "a bookie is much slower than the others", pulsar 1, http 503, grpc 14,
         retry true, advice "Check the disk, CPU load and network of the bookie that the message names.";
     4001 PERSISTENCE: "the data could not be stored", pulsar 2, http 500, grpc 14,

@@ -14,6 +14,7 @@
 //! | 5 | Ledgers may hold Kafka batches. Cursor logs may hold their index, and state tables. |
 //! | 6 | Ledgers may hold MQTT and AMQP messages. Cursor logs may hold the tables of these protocols. |
 //! | 7 | Cursor logs may hold split entries and log starts. MQTT has more kinds of rows, and AMQP stores `BCC` keys. Open ledgers may be resumed, and bookies may write bulk files. Users, revoked tokens, ACLs, client quotas and subjects may be stored. |
+//! | 8 | Each ACL is a record of its own. RabbitMQ's patterns may have ASCII classes. Secrets may be encrypted. Tenants may have quotas for metadata. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -42,7 +43,7 @@ pub struct Level(pub u32);
 
 impl Level {
     /// The highest level that this build can read.
-    pub const SUPPORTED: Self = Self(7);
+    pub const SUPPORTED: Self = Self(8);
     /// The level from which bundles may be split.
     pub const BUNDLE_SPLIT: Self = Self(2);
     /// The level from which topics may store compacted ledgers, delay indexes, deduplication state and
@@ -66,6 +67,9 @@ impl Level {
     /// The level from which users, revoked tokens, ACLs and client quotas may be stored. Older brokers would not
     /// enforce them.
     pub const ACCESS_CONTROL: Self = Self::EXTENDED_STATE;
+    /// The level from which ACLs have records of their own, patterns have ASCII classes, secrets may be encrypted, and
+    /// tenants have quotas for metadata.
+    pub const TENANT_ISOLATION: Self = Self(8);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

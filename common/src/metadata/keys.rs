@@ -24,6 +24,7 @@
 //! | `incarnation` | the incarnation of new namespaces: 8 bytes, big endian |
 //! | `quota/{tenant}`, `rg/{name}` | a tenant's quota; a resource group |
 //! | `usr/{tenant}/{name}` | a user's hashed passwords |
+//! | `acl/{tenant}/{ns}/{role}/{hash}` | an ACL |
 //! | `mirror/{tenant}/{ns}` | the Kafka cluster that a namespace copies, with the login there |
 //! | `revoked/{id}` | a revoked token, by the SHA-256 of its header and claims |
 //! | `usage/{broker}/{tenant}` | a tenant's traffic, connections and stored bytes on one broker; leased |

@@ -3,6 +3,7 @@
 import random
 import time
 from contextlib import closing
+from urllib.parse import quote
 
 import pulsar
 import pytest
@@ -126,3 +127,12 @@ def test_16_mib_pass_by_default(secure: Server, administrator: Api) -> None:
 def test_an_explicit_size_limit_wins(server: Server) -> None:
     with Amqp(server.address) as amqp, (channel := amqp.channel()).refused(PRECONDITION_FAILED):
         channel.publish(channel.queue(), bytes(2 * MIB))
+
+
+@pytest.mark.parametrize(("pattern", "matching"), [(r"[\w.-]{1,64}$", "a.b-c_1"), (r"\w{32}$", "x" * 32)])
+def test_classes_are_ascii_and_may_be_repeated(api: Api, channel: Channel, pattern: str, matching: str) -> None:
+    prefix = unique("ascii")
+    policy = api.policy(f"^{prefix}{pattern}", {"max-length": 1})
+    other = channel.queue(prefix + matching[:-1] + "ж")
+    api.await_fields(f"queues/%2F/{channel.queue(prefix + matching)}", policy=policy)
+    assert not api("GET", f"queues/%2F/{quote(other)}").get("policy")

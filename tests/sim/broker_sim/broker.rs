@@ -92,6 +92,7 @@ async fn deps(id: &str, process: &Arc<Process>, bookies: MemoryBookies) -> Optio
         boot: process.id,
         addresses,
         security: None,
+        secret_keys: None,
         in_cluster: true,
         link: Some(Arc::new(Link(process.clone()))),
         repair: Some(BookieAccess { rpc, registry: registry.clone(), placement, grace, rebalance_rate: 0 }),

@@ -3,6 +3,7 @@
 use super::facts::finding;
 use crate::human::count;
 use crate::state::Rest;
+use geminga_broker_catalog::SecretsStatus;
 use geminga_broker_catalog::acls::{ResourceType, WILDCARD};
 use geminga_common::names::TenantName;
 use geminga_proto::admin::Finding;
@@ -15,6 +16,8 @@ const NAMED_MAX: usize = 10;
 
 pub(crate) async fn findings(rest: &Rest) -> Vec<Finding> {
     let mut findings = open_filters(rest);
+    // The other checks report a failure of the metadata store.
+    findings.extend(rest.namespaces.secrets().status().await.iter().flat_map(secrets));
     if let Some(file) = rest.forwarder.core.metadata_file().map(Path::to_owned) {
         findings
             .extend(rest.backend.0.background().blocking(move || open_data(&file)).await.unwrap_or_default());
@@ -28,8 +31,8 @@ fn open_filters(rest: &Rest) -> Vec<Finding> {
     let has_other_tenant =
         |own: &TenantName| tenants.iter().any(|it| it != own && !matches!(it.as_str(), "public" | "pulsar"));
     let mut found = rest.namespaces.all_namespaces().into_iter().filter_map(|namespace| {
-        let policies = rest.namespaces.policies(&namespace)?;
-        let acls = policies.acls.of(ResourceType::MqttTopic).iter();
+        let all = rest.namespaces.acls().of(&namespace);
+        let acls = all.of(ResourceType::MqttTopic).iter();
         let open: Vec<_> = acls.filter(|acl| acl.role == WILDCARD && !acl.deny).collect();
         if open.is_empty() {
             return None;
@@ -51,6 +54,43 @@ fn open_filters(rest: &Rest) -> Vec<Finding> {
         findings.push(finding("acl_open_to_all", Warning, text, None));
     }
     findings
+}
+
+fn secrets(status: &SecretsStatus) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Some(first) = status.unreadable.first() {
+        let text = format!(
+            "This broker lacks the key of {}, such as {first}. Add the key to secrets_key_file, or set them again.",
+            count(status.unreadable.len() as u64, "secret")
+        );
+        findings.push(finding(
+            "secrets_unreadable",
+            Warning,
+            text,
+            Some("geminga admin secrets status".to_owned()),
+        ));
+    }
+    let outdated = status.unencrypted + status.under_older_keys;
+    if outdated > 0 && !status.keys.is_empty() {
+        let text = format!("The current key does not encrypt {}.", count(outdated, "stored secret"));
+        findings.push(finding(
+            "secrets_not_encrypted",
+            Warning,
+            text,
+            Some("geminga admin secrets encrypt".to_owned()),
+        ));
+    }
+    findings
+}
+
+/// The finding if [`findings`] has not ended in time.
+pub(crate) fn unchecked() -> Finding {
+    finding(
+        "access_unchecked",
+        Warning,
+        "The check of rules, secrets and files did not end in time.".to_owned(),
+        None,
+    )
 }
 
 /// A data directory as release 0.3 created it.

@@ -1,16 +1,18 @@
 //! The access control lists of a namespace. Pulsar has none.
 
 use super::namespace_path;
+use crate::api::ApiError;
 use crate::extract::KnownNamespace;
 use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission, check_role_name};
-use geminga_broker_catalog::acls::Acl;
-use geminga_broker_catalog::{NamespaceError, Policies};
+use geminga_broker_catalog::acls::{Acl, ResourceType};
+use geminga_broker_catalog::{AclSelection, NamePatternError, NamespaceError, Policies};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::NamespaceName;
+use geminga_common::tenant_pool::CpuBudget;
 use std::collections::BTreeSet;
 
 type Acls = BTreeSet<Acl>;
@@ -32,8 +34,35 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Acls>> {
-    Ok(Json(namespace.policies.all_acls()))
+async fn list(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Acls>> {
+    Ok(Json(rest.namespaces.acls().of(&namespace.name).with_grants(&namespace.policies.auth_policies)))
+}
+
+/// Compiles the patterns of new ACLs. Those of one RabbitMQ permission may revoke a right, and so do not wait for the pool.
+pub(super) async fn check_patterns(
+    rest: &Rest,
+    namespace: &NamespaceName,
+    acls: &Acls,
+) -> RestResult<Result<(), NamePatternError>> {
+    const INLINE_MAX: usize = 3;
+    let with_patterns: Vec<_> =
+        acls.iter().filter(|acl| acl.resource == ResourceType::Amqp).cloned().collect();
+    if with_patterns.is_empty() {
+        return Ok(Ok(()));
+    }
+    let classes = rest.namespaces.acls().classes().await.map_err(NamespaceError::from)?;
+    if with_patterns.len() <= INLINE_MAX {
+        return Ok(with_patterns.iter().try_for_each(|acl| acl.check_pattern(classes)));
+    }
+    let check = move || {
+        let budget = CpuBudget::start();
+        let mut patterns = BTreeSet::new();
+        with_patterns.iter().filter(|acl| patterns.insert(&acl.name)).try_for_each(|acl| {
+            if budget.allows_more() { acl.check_pattern(classes) } else { Err(NamePatternError::TooMany) }
+        })
+    };
+    let checked = rest.forwarder.core.tenant_pool().run(namespace.tenant(), check).await;
+    Ok(checked.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))?)
 }
 
 /// Writes a line to the audit log for each ACL, because the request's own line lacks the body.
@@ -52,22 +81,27 @@ async fn add(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResul
         .try_for_each(|acl| acl.check_name().and(check_role_name(&acl.role)))
         .map_err(RestError::precondition)?;
     super::require_level(rest, Level::ACCESS_CONTROL, "ACLs").await?;
-    let change = |it: &mut Policies| {
-        acls.iter().try_for_each(|acl| it.acls.insert(acl)).map_err(NamespaceError::Refused)
-    };
-    rest.namespaces.update_policies(namespace, change).await?;
+    check_patterns(rest, namespace, &acls)
+        .await?
+        .map_err(|error| RestError::precondition(error.to_string()))?;
+    rest.namespaces.acls().add(namespace, &acls).await?;
     audit(rest, "GrantPermission", namespace, &acls);
     Ok(NoContent)
 }
 
 async fn remove(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResult<Json<Acls>> {
-    let (acls, mut removed) = (typed::<Acls>(req.json_required()?)?, Acls::new());
+    let acls: Acls = typed(req.json_required()?)?;
+    // Grants go first, so that no denial ends while a grant that it overrides still exists.
+    let mut removed = Acls::new();
     let change = |policies: &mut Policies| {
-        let grants = policies.auth_policies.remove(|acl| acls.contains(acl));
-        removed = policies.acls.remove(|acl| acls.contains(acl)).into_iter().chain(grants).collect();
+        removed = policies.auth_policies.remove(|acl| acls.contains(acl)).into_iter().collect();
         Ok(())
     };
     rest.namespaces.update_policies(namespace, change).await?;
+    let role =
+        acls.first().map(|acl| acl.role.as_str()).filter(|role| acls.iter().all(|acl| acl.role == *role));
+    let selection = AclSelection { role, filter: &|acl| acls.contains(acl) };
+    removed.extend(rest.namespaces.acls().remove(namespace, selection).await?);
     audit(rest, "RevokePermission", namespace, &removed);
     Ok(Json(removed))
 }

@@ -108,7 +108,7 @@ async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Di
     let scrubs = scrubs.unwrap_or_default();
     let is_replicated = rest.backend.0.cluster().bookie_admin().is_some();
     findings.extend(explain::scrub::findings(&scrubs, is_replicated, rest.backend.0.clock().wall_ms()));
-    findings.extend(access.unwrap_or_default());
+    findings.extend(access.unwrap_or_else(|_| vec![explain::access::unchecked()]));
     Ok(Json(doctor::cluster(brokers, bookies, leader, size, findings)))
 }
 

@@ -48,6 +48,7 @@ pub(super) mod registry;
 pub(super) mod replication;
 pub(super) mod resource_groups;
 pub(super) mod schemas;
+pub(super) mod secrets;
 pub(super) mod server;
 pub(super) mod subscription_rates;
 pub(super) mod subscriptions;

@@ -69,7 +69,7 @@ async fn list(rest: &Rest, _: &Request, tenant: &TenantName) -> RestResult<Json<
 async fn get(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Json<Stored<Policies>>> {
     check_tenant(rest, name.tenant())?;
     let mut policies = Policies::clone(&*policies_of(rest, name)?);
-    policies.auth_policies = policies.all_grants(name);
+    policies.auth_policies = policies.auth_policies.with_acls(name, &rest.namespaces.acls().of(name));
     (policies.incarnation, policies.acls, policies.client_quotas) = Default::default();
     policies.is_allow_auto_update_schema.get_or_insert(rest.namespaces.settings().get().schema_auto_update);
     replication::rename_clusters(&mut policies, |name| rest.namespaces.clusters().names().to_public(name));
@@ -105,6 +105,11 @@ async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult 
             };
             if policies.replication_clusters.is_empty() {
                 policies.replication_clusters = fresh.replication_clusters;
+            }
+            if !policies.acls.is_empty() {
+                return Err(RestError::precondition(
+                    "a new namespace has no ACLs. Add them with POST …/acls",
+                ));
             }
             policies.deleted = false;
             policies

@@ -9,7 +9,7 @@ use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation, check_role_name};
 use geminga_broker_catalog::acls::{Acl, ResourceType, WILDCARD};
-use geminga_broker_catalog::{AuthAction, AuthPolicies, Policies};
+use geminga_broker_catalog::{AclSelection, AuthAction, AuthPolicies, Policies};
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,26 +69,52 @@ fn decoded_role(req: &Request) -> RestResult<String> {
         .ok_or_else(|| RestError::precondition("invalid percent-encoding in the role name"))
 }
 
-async fn of_namespace(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Stored<Grants>>> {
-    Ok(Json(Stored(namespace.policies.all_grants(&namespace.name).namespace_auth)))
+/// The grants, including those that stand for ACLs.
+fn all_grants(rest: &Rest, namespace: &NamespaceName, policies: &Policies) -> AuthPolicies {
+    policies.auth_policies.with_acls(namespace, &rest.namespaces.acls().of(namespace))
+}
+
+/// Whether an ACL is shown as a grant on a resource.
+fn is_grant_on(acl: &Acl, resource: ResourceType, name: &str) -> bool {
+    acl.resource == resource && acl.name == name && !acl.actions().is_empty()
+}
+
+/// Removes the ACLs of a role that are shown as grants on a resource. Returns whether there were any.
+async fn remove_acls(
+    rest: &Rest,
+    namespace: &NamespaceName,
+    role: &str,
+    resource: ResourceType,
+    name: &str,
+) -> RestResult<bool> {
+    let selection = AclSelection { role: Some(role), filter: &|acl| is_grant_on(acl, resource, name) };
+    Ok(!rest.namespaces.acls().remove(namespace, selection).await?.is_empty())
+}
+
+async fn of_namespace(
+    rest: &Rest,
+    _: &Request,
+    namespace: &KnownNamespace,
+) -> RestResult<Json<Stored<Grants>>> {
+    Ok(Json(Stored(all_grants(rest, &namespace.name, &namespace.policies).namespace_auth)))
 }
 
 async fn of_subscriptions(
-    _: &Rest,
+    rest: &Rest,
     _: &Request,
     namespace: &KnownNamespace,
 ) -> RestResult<Json<BTreeMap<String, BTreeSet<String>>>> {
-    Ok(Json(namespace.policies.all_grants(&namespace.name).subscription_auth_roles))
+    Ok(Json(all_grants(rest, &namespace.name, &namespace.policies).subscription_auth_roles))
 }
 
 async fn grant_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let (role, actions) = (decoded_role(req)?, actions(req)?);
     let change = |policies: &mut Policies| {
-        policies.remove_acls_of_grant(ResourceType::Topic, WILDCARD, |it| it == role);
         policies.auth_policies.namespace_auth.insert(role.clone(), actions.clone());
         Ok(())
     };
     rest.namespaces.update_policies(name, change).await?;
+    remove_acls(rest, name, &role, ResourceType::Topic, WILDCARD).await?;
     Ok(NoContent)
 }
 
@@ -112,16 +138,16 @@ async fn revoke(
     remains: impl Fn(&AuthPolicies) -> bool + Sync,
     advice: &str,
 ) -> RestResult {
+    let had_acls = remove_acls(rest, namespace, role, ResourceType::Topic, topic).await?;
     let mut refusal = None;
     let change = |policies: &mut Policies| {
-        let had_acls = policies.remove_acls_of_grant(ResourceType::Topic, topic, |it| it == role);
         let allows = |acl: &Acl| !acl.deny && acl.role == role && (topic == WILDCARD || acl.covers(topic));
         refusal = if remove(&mut policies.auth_policies) || had_acls {
             None
-        } else if remains(&policies.all_grants(namespace)) {
+        } else if remains(&all_grants(rest, namespace, policies)) {
             Some(advice)
         } else {
-            let has_acls = policies.acls.of(ResourceType::Topic).iter().any(allows);
+            let has_acls = rest.namespaces.acls().of(namespace).of(ResourceType::Topic).iter().any(allows);
             has_acls
                 .then_some("the role has no such grant, but has ACLs. Remove them with `geminga admin acls`")
         };
@@ -139,18 +165,21 @@ async fn grant_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName)
     }
     roles.iter().try_for_each(|role| check_role_name(role)).map_err(RestError::precondition)?;
     let change = |policies: &mut Policies| {
-        policies.remove_acls_of_grant(ResourceType::Group, subscription.as_str(), |it| !roles.contains(it));
         policies.auth_policies.subscription_auth_roles.insert(subscription.to_string(), roles.clone());
         Ok(())
     };
     rest.namespaces.update_policies(name, change).await?;
+    let is_replaced = |acl: &Acl| {
+        is_grant_on(acl, ResourceType::Group, subscription.as_str()) && !roles.contains(&acl.role)
+    };
+    rest.namespaces.acls().remove(name, AclSelection { role: None, filter: &is_replaced }).await?;
     Ok(NoContent)
 }
 
 async fn revoke_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let (subscription, role) = (req.subscription()?, decoded_role(req)?);
+    remove_acls(rest, name, &role, ResourceType::Group, subscription.as_str()).await?;
     let change = |policies: &mut Policies| {
-        policies.remove_acls_of_grant(ResourceType::Group, subscription.as_str(), |it| it == role);
         let subscriptions = &mut policies.auth_policies.subscription_auth_roles;
         if let Some(roles) = subscriptions.get_mut(subscription.as_str())
             && roles.remove(&role)
@@ -187,7 +216,7 @@ fn effective_grants(grants: &AuthPolicies, topic: &TopicName) -> Grants {
 
 async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<Stored<Grants>>> {
     Ok(Json(Stored(effective_grants(
-        &rest.namespaces.live_policies(topic.namespace())?.all_grants(topic.namespace()),
+        &all_grants(rest, topic.namespace(), &*rest.namespaces.live_policies(topic.namespace())?),
         topic,
     ))))
 }
@@ -195,12 +224,12 @@ async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Jso
 async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
     let (role, actions) = (decoded_role(req)?, actions(req)?);
     let change = |policies: &mut Policies| {
-        policies.remove_acls_of_grant(ResourceType::Topic, acl_name(topic), |it| it == role);
         let roles = policies.auth_policies.destination_auth.entry(topic.to_string()).or_default();
         roles.insert(role.clone(), actions.clone());
         Ok(())
     };
     rest.namespaces.update_policies(topic.namespace(), change).await?;
+    remove_acls(rest, topic.namespace(), &role, ResourceType::Topic, acl_name(topic)).await?;
     Ok(NoContent)
 }
 

@@ -7,8 +7,9 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission;
-use geminga_broker_catalog::TenantQuota;
-use geminga_broker_core::usage::TenantUsage;
+use geminga_broker_catalog::{NamespaceError, TenantQuota};
+use geminga_broker_core::usage::FullUsage;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TenantName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -55,7 +56,10 @@ async fn get(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> Res
 }
 
 async fn set(rest: &Rest, req: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult {
-    let quota = typed(limit_fields::<TenantQuota>(req)?.into())?;
+    let quota: TenantQuota = typed(limit_fields::<TenantQuota>(req)?.into())?;
+    if quota.max_namespaces.or(quota.max_metadata_bytes).is_some() {
+        super::require_level(rest, Level::TENANT_ISOLATION, "a quota for metadata").await?;
+    }
     rest.namespaces.quotas().set_for_tenant(tenant, quota).await?;
     Ok(NoContent)
 }
@@ -65,6 +69,11 @@ async fn remove(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> 
     Ok(NoContent)
 }
 
-async fn usage(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult<Json<TenantUsage>> {
-    Ok(Json(rest.backend.tenant_usage(tenant).await?))
+async fn usage(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult<Json<FullUsage>> {
+    Ok(Json(FullUsage {
+        usage: rest.backend.tenant_usage(tenant).await?,
+        namespaces: rest.namespaces.namespaces_of(tenant).len() as u64,
+        metadata_bytes: rest.namespaces.metadata_quota().used(tenant).await.map_err(NamespaceError::from)?,
+        limits: rest.namespaces.quotas().metadata_limits(tenant),
+    }))
 }

@@ -35,7 +35,7 @@ async fn get(rest: &Rest, _: &Request, tenant: &TenantName) -> RestResult<Json<S
     let record =
         rest.namespaces.tenant(tenant).ok_or_else(|| RestError::not_found("Tenant does not exist"))?;
     let allowed_clusters = replication::to_public(rest, &record.allowed_clusters);
-    Ok(Json(Stored(Tenant { allowed_clusters, ..Tenant::clone(&record) })))
+    Ok(Json(Stored(Tenant { allowed_clusters, has_default_quota: false, ..Tenant::clone(&record) })))
 }
 
 async fn create(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult {

@@ -8,12 +8,12 @@ use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Credentials, Permission, check_user_name, revocation, scram, user_role};
 use geminga_broker_catalog::acls::Acl;
-use geminga_broker_catalog::{Account, RevokedToken, ScramCredential, ScramMechanism, User};
+use geminga_broker_catalog::{Account, NamespaceError, RevokedToken, ScramCredential, ScramMechanism, User};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{TenantName, percent_decode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const PASSWORD_BYTES_MAX: usize = 512;
 const ACCESS_KEYS_MAX: usize = 8;
@@ -82,7 +82,7 @@ struct UserRights {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewSecret {
-    /// 1 to 512 bytes. It is stored unencrypted.
+    /// 1 to 512 bytes. It is stored encrypted if the broker has a `secrets_key_file`.
     secret: String,
 }
 
@@ -140,26 +140,31 @@ async fn list_rights(
     let role = user_role(tenant, name);
     let mut acls = BTreeMap::new();
     for namespace in rest.namespaces.namespaces_of(tenant) {
-        let all = rest.namespaces.policies(&namespace).map(|it| it.all_acls()).unwrap_or_default();
-        let own: Vec<_> = all.into_iter().filter(|acl| acl.role == *name || acl.role == role).collect();
+        let Some(policies) = rest.namespaces.policies(&namespace) else { continue };
+        let is_own = |acl: &Acl| acl.role == *name || acl.role == role;
+        let mut own = BTreeSet::from_iter(policies.auth_policies.clone().remove(is_own));
+        own.extend(rest.namespaces.acls().of(&namespace).all().iter().filter(|acl| is_own(acl)).cloned());
         if !own.is_empty() {
-            acls.insert(namespace.to_string(), own);
+            acls.insert(namespace.to_string(), own.into_iter().collect());
         }
+        // A tenant can have thousands of namespaces.
+        tokio::task::yield_now().await;
     }
     Ok(Json(UserRights { is_administrator: is_administrator(rest, tenant, name), acls }))
 }
 
-async fn hashed(rest: &Rest, req: &Request) -> RestResult<User> {
+async fn hashed(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult<User> {
     // The parser's error could quote the password.
     let given = typed(req.json_required()?)
         .map_err(|_| RestError::bad_request(r#"the body must be {"password": "…"}"#));
     let NewPassword { password } = given?;
-    Ok(User { credentials: hash(rest, password).await?, ..User::default() })
+    Ok(User { credentials: hash(rest, tenant, password).await?, ..User::default() })
 }
 
 /// Checks and hashes a new password.
 pub(super) async fn hash(
     rest: &Rest,
+    tenant: &TenantName,
     password: String,
 ) -> RestResult<BTreeMap<ScramMechanism, ScramCredential>> {
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {
@@ -167,8 +172,12 @@ pub(super) async fn hash(
             "a password must have 1 to 512 bytes, without control characters",
         ));
     }
-    let hashed =
-        rest.backend.0.background().blocking(move || scram::from_password(password.as_bytes())).await;
+    let hashed = rest
+        .forwarder
+        .core
+        .tenant_pool()
+        .hash_password(tenant, move || scram::from_password(password.as_bytes()))
+        .await;
     let credentials = hashed.map_err(|stopped| crate::api::ApiError::Unavailable(stopped.to_string()))?;
     Ok(credentials.into())
 }
@@ -192,11 +201,11 @@ async fn replace(rest: &Rest, UserName(tenant, name): &UserName, must_exist: boo
 }
 
 async fn create(rest: &Rest, req: &Request, user: &UserName) -> RestResult {
-    replace(rest, user, false, hashed(rest, req).await?).await
+    replace(rest, user, false, hashed(rest, req, &user.0).await?).await
 }
 
 async fn update(rest: &Rest, req: &Request, user: &UserName) -> RestResult {
-    replace(rest, user, true, hashed(rest, req).await?).await
+    replace(rest, user, true, hashed(rest, req, &user.0).await?).await
 }
 
 async fn delete(rest: &Rest, _: &Request, user: &UserName) -> RestResult {
@@ -217,6 +226,10 @@ async fn change_key(
         ));
     }
     super::require_level(rest, Level::ACCESS_CONTROL, "managing users").await?;
+    let secret = match secret {
+        Some(text) => Some(rest.namespaces.secrets().protect(text).await.map_err(NamespaceError::from)?),
+        None => None,
+    };
     let (logins, mut result) = (rest.namespaces.logins(), Ok(NoContent));
     if secret.is_some()
         && logins

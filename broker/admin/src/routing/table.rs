@@ -57,6 +57,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         tenants::routes(),
         tenant_quotas::routes(),
         crate::resources::users::routes(),
+        crate::resources::secrets::routes(),
         crate::resources::mirrors::routes(),
         resource_groups::routes(),
         namespaces::routes(),

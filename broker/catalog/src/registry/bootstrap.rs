@@ -6,6 +6,7 @@ use crate::codec::encode;
 use crate::error::NamespaceError;
 use crate::policies::{Policies, Tenant};
 use crate::record_cache::WriteResult;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome};
 use geminga_common::names::NamespaceName;
 
@@ -18,8 +19,11 @@ pub(super) fn builtin_namespaces() -> [NamespaceName; 2] {
 pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), NamespaceError> {
     let (store, keys, caches) = (namespaces.store(), namespaces.keys(), namespaces.caches());
     let (mut txn, mut written, incarnations) = (Txn::default(), Vec::new(), namespaces.incarnations());
-    let tenant =
-        Tenant { allowed_clusters: [namespaces.defaults().cluster.clone()].into(), ..Tenant::default() };
+    let tenant = Tenant {
+        allowed_clusters: [namespaces.defaults().cluster.clone()].into(),
+        has_default_quota: namespaces.has_level(Level::TENANT_ISOLATION).await?,
+        ..Tenant::default()
+    };
     for name in builtin_namespaces() {
         written.push((keys.tenant(name.tenant()), encode(&tenant), true));
         if namespaces.policies(&name).is_some()

@@ -1,6 +1,7 @@
 //! A broker's in-memory copies of the tenant, namespace, partitioned-topic and topic-policy records, and the
 //! tasks that keep them up to date.
 
+use super::acl_records::AclIndex;
 use super::backup_holds::Hold;
 use super::cluster_records::{ClusterRecords, RemoteClusters};
 use super::login_records::{RevokedToken, User};
@@ -8,6 +9,7 @@ use super::placement_records::{PlacementPolicies, PlacementRecords};
 use super::quota_records::{ResourceGroup, TenantQuota};
 use super::settings::{BrokerSettings, SettingRecords};
 use super::sweep::Deleted;
+use crate::acls::Acl;
 use crate::changes::{Feed, Scope};
 use crate::partitioned::PartitionedTopicMetadata;
 use crate::policies::{Policies, Tenant};
@@ -27,6 +29,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Caches {
     pub(crate) tenants: Arc<RecordCache<Tenant>>,
     pub(crate) namespaces: Arc<RecordCache<Policies>>,
+    pub(crate) acls: Arc<RecordCache<Acl>>,
+    pub(crate) acl_index: Arc<AclIndex>,
     pub(crate) partitioned: Arc<RecordCache<PartitionedTopicMetadata>>,
     pub(crate) topics: Arc<RecordCache<TopicRecord>>,
     pub(crate) quotas: Arc<RecordCache<TenantQuota>>,
@@ -63,6 +67,8 @@ impl Caches {
         let caches = Arc::new(Self {
             tenants: RecordCache::new(keys.tenants_prefix()),
             namespaces: RecordCache::new(keys.all_namespaces_prefix()),
+            acls: RecordCache::new(keys.all_acls_prefix()),
+            acl_index: Arc::default(),
             partitioned: RecordCache::new(keys.all_partitioned_prefix()),
             topics: RecordCache::new(keys.all_topic_settings_prefix()),
             quotas: RecordCache::new(keys.tenant_quotas_prefix()),
@@ -84,6 +90,8 @@ impl Caches {
             lifetimes: Arc::default(),
             changes: watch::Sender::new(0),
         });
+        // The index must be current before any other observer reports the change.
+        caches.acl_index.follow(keys, &caches.namespaces, &caches.acls);
         caches.observe(keys);
         caches.observe_deletions(keys);
         caches.observe_logins();
@@ -92,6 +100,7 @@ impl Caches {
             move || caches.notify()
         };
         caches.tenants.start(store, tasks, notify()).await?;
+        caches.acls.start(store, tasks, notify()).await?;
         caches.namespaces.start(store, tasks, notify()).await?;
         caches.partitioned.start(store, tasks, notify()).await?;
         caches.topics.start(store, tasks, notify()).await?;
@@ -110,6 +119,7 @@ impl Caches {
     fn observe(&self, keys: &Keys) {
         self.report(&self.tenants, keys, |keys, key| keys.tenant_of_key(key).map(Scope::Tenant));
         self.report(&self.namespaces, keys, |keys, key| keys.namespace_of_key(key).map(Scope::Namespace));
+        self.report(&self.acls, keys, |keys, key| keys.namespace_of_acl_key(key).map(Scope::Namespace));
         self.report(&self.partitioned, keys, |keys, key| keys.partitioned_of_key(key).map(Scope::Topic));
         // These two kinds of keys differ from the ones above only in their prefixes.
         self.report(&self.topics, keys, |keys, key| {

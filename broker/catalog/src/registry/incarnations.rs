@@ -6,7 +6,7 @@ use crate::cas::ATTEMPTS;
 use crate::changes::{Changes, Feed};
 use crate::error::NamespaceError;
 use futures::future::{BoxFuture, try_join_all};
-use geminga_common::metadata::cluster_level::{self, Level};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, list_all_keys};
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use std::collections::BTreeSet;
@@ -103,8 +103,7 @@ impl<'a> Incarnations<'a> {
 
     /// Whether the cluster level allows tombstones and incarnations.
     pub(super) async fn are_stored(self) -> Result<bool, MetaError> {
-        let level = cluster_level::read(self.0.store(), self.0.keys()).await;
-        Ok(level.map_err(|error| MetaError::Unavailable(error.to_string()))? >= Level::EXTENDED_STATE)
+        self.0.has_level(Level::EXTENDED_STATE).await
     }
 
     /// The write that belongs in the transaction of a deletion.
@@ -153,6 +152,7 @@ impl<'a> Incarnations<'a> {
             keys.topic_settings_prefix(name),
             keys.schemas_prefix(name),
             keys.subjects_prefix(name),
+            keys.acls_prefix(name),
         ];
         let listings: Vec<_> = prefixes.iter().map(|prefix| store.list_keys(prefix, None, 1)).collect();
         Ok(try_join_all(listings).await?.iter().any(|keys| !keys.is_empty())

@@ -9,6 +9,7 @@ use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::policies::Tenant;
 use crate::record_cache::WriteResult;
+use crate::secrets::Secret;
 use crate::user_roles::user_role;
 use bytes::Bytes;
 use geminga_common::metadata::{Compare, Op, TXN_OPS_MAX, Txn, TxnOutcome};
@@ -68,7 +69,7 @@ pub struct User {
     pub tags: Vec<String>,
     /// The secrets of its access keys, by id. They cannot be hashed, because clients send only signatures.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub access_keys: BTreeMap<String, String>,
+    pub access_keys: BTreeMap<String, Secret<String>>,
     /// A keyed digest of a password that has been verified against this version of the record.
     #[serde(skip)]
     pub verified: OnceLock<[u8; 32]>,
@@ -78,6 +79,11 @@ impl User {
     /// The credentials with which it can log in.
     pub fn passwords(&self) -> impl Iterator<Item = (ScramMechanism, &ScramCredential)> {
         self.credentials.iter().filter(|(_, it)| it.is_usable()).map(|(mechanism, it)| (*mechanism, it))
+    }
+
+    /// The number of its access keys and tags.
+    fn parts(&self) -> usize {
+        self.access_keys.len() + self.tags.len()
     }
 
     /// `None` if it does not exist.
@@ -141,6 +147,18 @@ impl LoginRecords<'_> {
         !self.0.caches().users.is_empty()
     }
 
+    /// Whether a tenant exists.
+    #[must_use]
+    pub fn has_tenant(self, tenant: &TenantName) -> bool {
+        self.0.tenant(tenant).is_some()
+    }
+
+    /// The secret of an access key. `None` if this broker cannot decrypt it.
+    #[must_use]
+    pub fn open_secret(self, secret: &Secret<String>) -> Option<String> {
+        self.0.secrets().open(secret).ok()
+    }
+
     /// A user's record.
     #[must_use]
     pub fn user(self, tenant: &TenantName, name: &str) -> Option<Arc<User>> {
@@ -180,7 +198,7 @@ impl LoginRecords<'_> {
         let caches = self.0.caches();
         let key = self.0.keys().user(tenant, name);
         let tenant_key = self.0.keys().tenant(tenant);
-        let _only_change = self.0.inner.user_locks.lock(tenant).await;
+        let _only_change = self.0.inner.record_locks.lock(&tenant_key).await;
         for _ in 0..ATTEMPTS {
             let owner = store.get(&tenant_key).await?;
             let owner = owner.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
@@ -189,7 +207,10 @@ impl LoginRecords<'_> {
             let found = store.get(&key).await?;
             let user = found.as_ref().map(|it| decode(&it.value)).transpose()?.unwrap_or_default();
             let mut account = Account { user, is_admin: was_admin };
+            let parts_before = account.user.parts();
             change(&mut account);
+            // A new password or secret ends the old one, so a quota must not refuse it.
+            let has_grown = found.is_none() || account.user.parts() > parts_before;
             let value = account.user.into_stored();
             let is_admin = account.is_admin && value.is_some();
             let is_same_user = value.as_ref() == found.as_ref().map(|it| &it.value);
@@ -202,6 +223,9 @@ impl LoginRecords<'_> {
             {
                 return Err(NamespaceError::Refused("a tenant has at most 10000 users"));
             }
+            let new_size = value.as_ref().map(Bytes::len).filter(|_| has_grown);
+            let _admitted =
+                self.0.charge(tenant).admit(&key, found.as_ref().map(|it| it.value.len()), new_size).await?;
             let mut txn = Txn {
                 compares: vec![
                     Compare::ModRevision(tenant_key.clone(), owner.mod_revision),

@@ -9,6 +9,7 @@
 //! - Creating a namespace rewrites the tenant's record, and deleting a tenant compares the revision of that
 //!   record. So the deletion cannot miss a new namespace.
 
+pub(crate) mod acl_records;
 pub(crate) mod backup_holds;
 mod bootstrap;
 pub(crate) mod boundaries;
@@ -16,41 +17,49 @@ mod caches;
 pub(crate) mod cluster_records;
 pub(crate) mod incarnations;
 pub(crate) mod login_records;
+pub(crate) mod metadata_quota;
 pub(crate) mod non_persistent;
 pub(crate) mod placement_records;
 pub(crate) mod quota_records;
 pub(crate) mod restores;
+pub(crate) mod secret_records;
 pub(crate) mod settings;
 pub(crate) mod sweep;
 pub(crate) mod topics;
 
+use self::acl_records::AclRecords;
 use self::bootstrap::create_builtin;
 use self::boundaries::Boundaries;
 use self::caches::Caches;
 use self::cluster_records::ClusterRecords;
 use self::incarnations::Incarnations;
 use self::login_records::LoginRecords;
+use self::metadata_quota::{MetadataQuota, MetadataUsage};
 use self::placement_records::PlacementRecords;
 use self::quota_records::QuotaRecords;
+use self::secret_records::SecretRecords;
 use self::settings::SettingRecords;
 use self::sweep::{Deleted, Sweeper};
-use crate::cas::{self, ATTEMPTS, Step};
+use crate::cas::{self, ATTEMPTS, Charge, Step};
 use crate::changes::{Feed, Scope};
 use crate::codec::{decode, encode};
 use crate::creation::Defaults;
 use crate::error::NamespaceError;
 use crate::policies::{Policies, Tenant};
 use crate::policy_values::BundlesData;
+use crate::secrets::SecretKeys;
 use futures::future::BoxFuture;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::registry::settings::Affinity;
 use geminga_common::keyed_lock::KeyedLock;
+use geminga_common::metadata::cluster_level::{self, Level};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
+use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn};
 use geminga_common::names::{NamespaceName, TenantName};
 use geminga_common::tasks::TaskGroup;
+use geminga_common::watched_files::Watched;
 use parking_lot::Mutex;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -74,8 +83,10 @@ pub(crate) struct Inner {
     pub(crate) limit_locks: KeyedLock,
     /// Locks by topic name, which serialize explicit requests to create a topic.
     pub(crate) creation_locks: KeyedLock,
-    /// Locks by tenant name. Changes of its users would otherwise conflict on the tenant's record.
-    user_locks: KeyedLock,
+    /// Locks by key or key prefix, so that this broker's changes queue instead of conflicting.
+    record_locks: KeyedLock,
+    metadata_usage: MetadataUsage,
+    secret_keys: OnceLock<Arc<Watched<SecretKeys>>>,
 }
 
 impl Namespaces {
@@ -99,7 +110,9 @@ impl Namespaces {
                 sweepers: Mutex::default(),
                 limit_locks: KeyedLock::default(),
                 creation_locks: KeyedLock::default(),
-                user_locks: KeyedLock::default(),
+                record_locks: KeyedLock::default(),
+                metadata_usage: MetadataUsage::default(),
+                secret_keys: OnceLock::new(),
             });
             Ok(Self { inner })
         })
@@ -156,6 +169,24 @@ impl Namespaces {
         QuotaRecords(self)
     }
 
+    /// The quotas for the bytes of metadata.
+    #[must_use]
+    pub fn metadata_quota(&self) -> MetadataQuota<'_> {
+        MetadataQuota(self)
+    }
+
+    /// The access control lists.
+    #[must_use]
+    pub fn acls(&self) -> AclRecords<'_> {
+        AclRecords(self)
+    }
+
+    /// The encryption of secrets.
+    #[must_use]
+    pub fn secrets(&self) -> SecretRecords<'_> {
+        SecretRecords(self)
+    }
+
     /// Users and revoked tokens.
     #[must_use]
     pub fn logins(&self) -> LoginRecords<'_> {
@@ -198,6 +229,17 @@ impl Namespaces {
         &self.inner.keys
     }
 
+    /// Reads whether the cluster has reached a level.
+    pub(crate) async fn has_level(&self, needed: Level) -> Result<bool, MetaError> {
+        let level = cluster_level::read(self.store(), self.keys()).await;
+        Ok(level.map_err(|error| MetaError::Unavailable(error.to_string()))? >= needed)
+    }
+
+    /// Counts the growth of a record against its tenant's quota.
+    pub(crate) fn charge<'a>(&'a self, tenant: &'a TenantName) -> Charge<'a> {
+        Charge { quota: self.metadata_quota(), tenant, free_bytes: 0 }
+    }
+
     /// The policies a new namespace starts with.
     #[must_use]
     pub fn initial_policies(&self) -> Policies {
@@ -227,7 +269,9 @@ impl Namespaces {
     /// # Errors
     /// The tenant already exists, or a metadata error.
     pub async fn create_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
-        let (key, value) = (self.keys().tenant(tenant), encode(record));
+        let key = self.keys().tenant(tenant);
+        let has_default_quota = self.has_level(Level::TENANT_ISOLATION).await?;
+        let value = encode(&Tenant { has_default_quota, ..record.clone() });
         let applied = cas::update(self.store(), &key, &mut |found| match found {
             Some(_) => Err(NamespaceError::TenantExists(tenant.clone())),
             None => {
@@ -253,7 +297,8 @@ impl Namespaces {
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-            let value = encode(record);
+            let has_default_quota = decode::<Tenant>(&found.value)?.has_default_quota;
+            let value = encode(&Tenant { has_default_quota, ..record.clone() });
             Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
         })
         .await?;
@@ -283,6 +328,7 @@ impl Namespaces {
             let quota_key = self.keys().tenant_quota(tenant);
             let txn = Txn { compares, ops: vec![Op::delete(key.clone()), Op::delete(quota_key.clone())] };
             if let Some(applied) = cas::commit(self.store(), &key, txn, None).await? {
+                self.metadata_quota().forget(tenant);
                 self.caches().quotas.apply(&quota_key, applied.clone());
                 self.caches().tenants.apply(&key, applied);
                 self.caches().notify();
@@ -370,15 +416,26 @@ impl Namespaces {
         policies: &Policies,
     ) -> Result<(), NamespaceError> {
         let (key, tenant_key) = (self.keys().namespace(name), self.keys().tenant(name.tenant()));
+        let _only_creation =
+            self.inner.record_locks.lock(&self.keys().namespaces_prefix(name.tenant())).await;
         for _ in 0..ATTEMPTS {
             let tenant = self.store().get(&tenant_key).await?;
             let tenant = tenant.ok_or_else(|| NamespaceError::TenantNotFound(name.tenant().clone()))?;
             if self.store().get(&self.keys().restore(name)).await?.is_some() {
                 return Err(NamespaceError::Refused(restores::UNFINISHED));
             }
-            // The tenant's revision also proves that the name was not used since this check.
+            if self.store().get(&key).await?.is_some() {
+                return Err(NamespaceError::NamespaceExists(name.clone()));
+            }
+            // The tenant's revision also proves that no namespace was created since these checks.
+            self.quotas().check_new_namespace(name).await?;
             let incarnation = self.incarnations().prepare_namespace(name).await?;
             let value = encode(&Policies { incarnation, ..policies.clone() });
+            let _admitted = self.charge(name.tenant()).admit(&key, None, Some(value.len())).await?;
+            if !self.acls().of(name).is_empty() {
+                // The watch has not yet reported that the sweep has deleted the ACLs of an earlier namespace.
+                self.acls().refresh(name).await?;
+            }
             let compares = vec![
                 Compare::ModRevision(tenant_key.clone(), tenant.mod_revision),
                 Compare::Absent(key.clone()),
@@ -393,9 +450,6 @@ impl Namespaces {
                 self.caches().notify();
                 return Ok(());
             }
-            if self.store().get(&key).await?.is_some() {
-                return Err(NamespaceError::NamespaceExists(name.clone()));
-            }
         }
         Err(NamespaceError::Conflict)
     }
@@ -409,17 +463,19 @@ impl Namespaces {
         name: &NamespaceName,
         mut change: impl FnMut(&mut Policies) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
-        self.change_policies(name, &mut change).await
+        self.change_policies(name, Some(self.charge(name.tenant())), &mut change).await
     }
 
     fn change_policies<'a>(
         &'a self,
         name: &'a NamespaceName,
+        charge: Option<Charge<'a>>,
         change: &'a mut (dyn FnMut(&mut Policies) -> Result<(), NamespaceError> + Send),
     ) -> BoxFuture<'a, Result<(), NamespaceError>> {
         Box::pin(async move {
             let key = self.keys().namespace(name);
-            let applied = cas::update(self.store(), &key, &mut |found| {
+            let _only_change = self.inner.record_locks.lock(&key).await;
+            let applied = cas::update_within(self.store(), &key, charge, &mut |found| {
                 let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
                 let before: Policies = decode(&found.value)?;
                 let mut after = before.clone();
@@ -451,7 +507,7 @@ impl Namespaces {
         })
         .await?;
         if self.has_topics(name).await? {
-            self.update_policies(name, |policies| {
+            self.change_policies(name, None, &mut |policies| {
                 policies.deleted = false;
                 Ok(())
             })

@@ -9,13 +9,17 @@ use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::lenient_json;
 use crate::policies::Policies;
-use geminga_common::metadata::{Compare, Op, Txn, list_all};
+use crate::tenant_limit::TenantLimit;
+use geminga_common::metadata::{Compare, Op, Txn, list_all, list_all_keys};
 use geminga_common::names::{NamespaceName, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 
-/// The limits of a tenant. A limit that is absent is not enforced.
+const DEFAULT_NAMESPACES: u64 = 10_000;
+const DEFAULT_METADATA_BYTES: u64 = 256 << 20;
+
+/// The limits of a tenant. A limit that is absent and has no default is not enforced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct TenantQuota {
@@ -40,6 +44,25 @@ pub struct TenantQuota {
     /// Client connections with a producer or a consumer in the tenant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_connections: Option<NonZeroU64>,
+    /// Namespaces. If it is absent, a tenant that was created at cluster level 8 may have 10000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_namespaces: Option<NonZeroU64>,
+    /// Bytes of schemas, ACLs, users, policies and AMQP declarations. If it is absent, a tenant that was created at cluster
+    /// level 8 may have 256 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_metadata_bytes: Option<NonZeroU64>,
+}
+
+/// The limits of a tenant's metadata that are in effect, whether they are set or defaults.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MetadataLimits {
+    /// The most namespaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_namespaces: Option<u64>,
+    /// The most bytes of metadata.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_metadata_bytes: Option<u64>,
 }
 
 /// Rates that the namespaces of a group share. As in Pulsar, 0 or less means unlimited.
@@ -85,6 +108,34 @@ impl QuotaRecords<'_> {
             .get(&self.0.keys().tenant_quota(tenant))
             .map(|quota| *quota)
             .unwrap_or_default()
+    }
+
+    /// The limits of a tenant's metadata.
+    #[must_use]
+    pub fn metadata_limits(self, tenant: &TenantName) -> MetadataLimits {
+        let quota = self.of_tenant(tenant);
+        let has_defaults = self.0.tenant(tenant).is_some_and(|record| record.has_default_quota);
+        let limit =
+            |set: Option<NonZeroU64>, default| set.map(NonZeroU64::get).or(has_defaults.then_some(default));
+        MetadataLimits {
+            max_namespaces: limit(quota.max_namespaces, DEFAULT_NAMESPACES),
+            max_metadata_bytes: limit(quota.max_metadata_bytes, DEFAULT_METADATA_BYTES),
+        }
+    }
+
+    /// Fails if a tenant may not have another namespace. The answer holds until the tenant's record changes.
+    pub(super) async fn check_new_namespace(self, name: &NamespaceName) -> Result<(), NamespaceError> {
+        /// The cache may lack this many new namespaces.
+        const LAG_MAX: usize = 100;
+        let Some(max) = self.metadata_limits(name.tenant()).max_namespaces else { return Ok(()) };
+        let prefix = self.0.keys().namespaces_prefix(name.tenant());
+        let cached = self.0.caches().namespaces.collect_under(&prefix, |_, _| Some(())).len();
+        if (cached + LAG_MAX) as u64 >= max
+            && list_all_keys(self.0.store(), &prefix).await?.len() as u64 >= max
+        {
+            return Err(NamespaceError::TenantLimit(TenantLimit::Namespaces(name.tenant().clone(), max)));
+        }
+        Ok(())
     }
 
     /// Replaces a tenant's quota. An empty quota deletes the record.

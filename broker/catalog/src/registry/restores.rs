@@ -71,7 +71,12 @@ impl Restores<'_> {
         let mut is_used =
             Policies { incarnation: None, deleted: false, bundles: initial.bundles.clone(), ..policies }
                 != initial;
-        for prefix in [keys.cursor_logs_prefix(name), keys.schemas_prefix(name), keys.subjects_prefix(name)] {
+        for prefix in [
+            keys.cursor_logs_prefix(name),
+            keys.schemas_prefix(name),
+            keys.subjects_prefix(name),
+            keys.acls_prefix(name),
+        ] {
             is_used |= !store.list_keys(&prefix, None, 1).await?.is_empty();
         }
         Ok(Some((origin, is_used)))
@@ -136,6 +141,7 @@ impl Restores<'_> {
                 Op::delete(keys.restore(name)),
             ],
         };
+        self.0.acls().refresh(name).await?;
         let applied = cas::commit(store, &key, txn, Some(value)).await?.ok_or(NamespaceError::Conflict)?;
         self.0.caches().namespaces.apply(&key, applied);
         self.0.caches().notify();

@@ -177,6 +177,7 @@ impl Sweep<'_> {
         self.run_sweepers().await?;
         self.delete_under(&keys.schemas_prefix(name)).await?;
         self.delete_under(&keys.subjects_prefix(name)).await?;
+        self.delete_under(&keys.acls_prefix(name)).await?;
         self.delete_under(&keys.topic_settings_prefix(name)).await
     }
 

@@ -184,6 +184,8 @@ impl Namespaces {
             let settings = settings
                 .filter(|it| !it.is_empty())
                 .map(|it| (self.keys().topic_settings(topic), encode(it)));
+            let bytes = encode(record).len() + settings.as_ref().map_or(0, |(_, value)| value.len());
+            let _admitted = self.charge_for_topic(topic).admit(&key, None, Some(bytes)).await?;
             for _ in 0..ATTEMPTS {
                 let swept = self.incarnations().prepare_topic(topic).await?;
                 let guard = self.creation_guard(topic.namespace()).await?;
@@ -258,23 +260,24 @@ impl Namespaces {
         mut change: impl FnMut(&mut PartitionedTopicMetadata) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().partitioned(topic);
-        let applied = cas::update(self.store(), &key, &mut |found| {
-            let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
-            let before: PartitionedTopicMetadata = decode(&found.value)?;
-            if before.deleted {
-                return Err(NamespaceError::TopicDeleting(topic.clone()));
-            }
-            let mut after = before.clone();
-            change(&mut after)?;
-            if after == before {
-                return Ok(Step::Unchanged);
-            }
-            let value = encode(&after);
-            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-            let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-            Ok(Step::Write(txn, Some(value)))
-        })
-        .await?;
+        let applied =
+            cas::update_within(self.store(), &key, Some(self.charge_for_topic(topic)), &mut |found| {
+                let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
+                let before: PartitionedTopicMetadata = decode(&found.value)?;
+                if before.deleted {
+                    return Err(NamespaceError::TopicDeleting(topic.clone()));
+                }
+                let mut after = before.clone();
+                change(&mut after)?;
+                if after == before {
+                    return Ok(Step::Unchanged);
+                }
+                let value = encode(&after);
+                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+                let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
+                Ok(Step::Write(txn, Some(value)))
+            })
+            .await?;
         self.caches().partitioned.apply(&key, applied);
         Ok(())
     }
@@ -518,6 +521,11 @@ impl Namespaces {
         self.change_topic_record(topic, &mut change).await
     }
 
+    /// The broker stores small records for a topic itself, which a quota must not refuse.
+    fn charge_for_topic<'a>(&'a self, topic: &'a TopicName) -> cas::Charge<'a> {
+        cas::Charge { free_bytes: 1024, ..self.charge(topic.tenant()) }
+    }
+
     fn change_topic_record<'a>(
         &'a self,
         topic: &'a TopicName,
@@ -525,7 +533,7 @@ impl Namespaces {
     ) -> BoxFuture<'a, Result<(), NamespaceError>> {
         Box::pin(async move {
             let key = self.keys().topic_settings(topic);
-            cas::update(self.store(), &key, &mut |found| {
+            cas::update_within(self.store(), &key, Some(self.charge_for_topic(topic)), &mut |found| {
                 let mut record: TopicRecord = match &found {
                     Some(r) => decode(&r.value)?,
                     None => TopicRecord::default(),

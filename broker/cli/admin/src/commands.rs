@@ -2,8 +2,8 @@
 
 use crate::admin::{
     acls, bookies, brokers, clusters, connections, dead_letters, diagnosis, groups, history, inventory,
-    mirror, namespaces, offload, queues, retained, schemas, subjects, subscriptions, tenants, topics,
-    transactions, users,
+    mirror, namespaces, offload, queues, retained, schemas, secrets, subjects, subscriptions, tenants,
+    topics, transactions, users,
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
@@ -40,6 +40,8 @@ pub enum AdminCommand {
     Users(WithVerb<users::Verb>),
     /// Revoke single tokens.
     Tokens(WithVerb<users::TokenVerb>),
+    /// Show or change the encryption of access secrets and of the logins of mirrors.
+    Secrets(WithVerb<secrets::Verb>),
     /// Allow or deny operations by name or prefix, for all protocols.
     #[command(alias = "acl")]
     Acls(WithVerb<acls::Verb>),
@@ -125,6 +127,7 @@ impl AdminCommand {
             Self::Mirror(it) => it.verb.run(&it.options.open()?).await,
             Self::Users(it) => it.verb.run(&it.options.open()?).await,
             Self::Tokens(it) => it.verb.run(&it.options.open()?).await,
+            Self::Secrets(it) => it.verb.run(&it.options.open()?).await,
             Self::Acls(it) => it.verb.run(&it.options.open()?).await,
             Self::Topics(it) => it.verb.run(&it.options.open()?).await,
             Self::Subscriptions(it) => it.verb.run(&it.options.open()?).await,

@@ -213,6 +213,7 @@ async fn start_broker(
 ) -> anyhow::Result<(Arc<Broker>, Addresses, Session)> {
     let clock = SystemClock::shared();
     let security = config.client_ports().security(&clock)?;
+    let secret_keys = config.service.secret_keys().map_err(|error| failure::coded(error.code(), error))?;
     let (mut listeners, addresses) = config.client_ports().listen().await?;
     let addresses = Addresses {
         relay: config.relay,
@@ -251,6 +252,7 @@ async fn start_broker(
         boot: peer.process,
         addresses: addresses.clone(),
         security,
+        secret_keys,
         in_cluster: true,
         link: Some(Arc::new(link.clone())),
         repair: Some(repair),

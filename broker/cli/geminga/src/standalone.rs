@@ -329,6 +329,7 @@ async fn start_broker(
     (tasks, storage_tasks): (&TaskGroup, &TaskGroup),
 ) -> anyhow::Result<(Arc<Broker>, Addresses)> {
     let security = config.client_ports().security(&clock)?;
+    let secret_keys = config.broker.secret_keys().map_err(|error| failure::coded(error.code(), error))?;
     let (listeners, addresses) = config.client_ports().listen().await?;
     // A standalone broker registers no keys under its metadata lease. The embedded metadata store (redb)
     // purges the leases of earlier processes when it opens.
@@ -379,6 +380,7 @@ async fn start_broker(
         boot: Rng::from_system().next_u64() >> 32,
         addresses: addresses.clone(),
         security,
+        secret_keys,
         in_cluster: false,
         link: None,
         repair: None,

@@ -1,14 +1,17 @@
 //! Reads the metadata records for a backup, and adapts them to another cluster and name.
 
 use super::age_limits;
-use super::errors::{invalid, of_metadata, unreadable};
+use super::errors::{invalid, of_catalog, of_metadata, unreadable};
 use crate::error::TopicError;
 use crate::storage::Storage;
 use crate::topics::Topics;
 use bytes::Bytes;
 use geminga_broker_backup::calls::{Catalog, RestoreCluster, RestoreNamespace};
 use geminga_broker_backup::image::{Record, RecordKind};
-use geminga_broker_catalog::{PartitionedTopicMetadata, Policies, Tenant, TopicRecord, decode, encode};
+use geminga_broker_catalog::{
+    PartitionedTopicMetadata, Policies, Secret, Tenant, TopicRecord, User, decode, encode,
+};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{
     Compare, MetaError, Op, TXN_BYTES_MAX, TXN_OPS_MAX, Txn, TxnOutcome, list_all, list_all_keys,
@@ -21,9 +24,9 @@ const CLUSTER_KINDS: [RecordKind; 5] = {
     use RecordKind::*;
     [Tenant, TenantQuota, User, ResourceGroup, RevokedToken]
 };
-const NAMESPACE_KINDS: [RecordKind; 5] = {
+const NAMESPACE_KINDS: [RecordKind; 6] = {
     use RecordKind::*;
-    [PartitionedTopic, NonPersistentTopic, TopicSettings, Schema, Subject]
+    [PartitionedTopic, NonPersistentTopic, TopicSettings, Schema, Subject, Acl]
 };
 
 fn cluster_prefix(keys: &Keys, kind: RecordKind) -> Option<String> {
@@ -44,6 +47,7 @@ fn namespace_prefix(keys: &Keys, kind: RecordKind, name: &NamespaceName) -> Opti
         RecordKind::TopicSettings => keys.topic_settings_prefix(name),
         RecordKind::Schema => keys.schemas_prefix(name),
         RecordKind::Subject => keys.subjects_prefix(name),
+        RecordKind::Acl => keys.acls_prefix(name),
         _ => return None,
     })
 }
@@ -56,14 +60,28 @@ async fn list(storage: &Storage, kind: RecordKind, prefix: Option<String>) -> Re
         .collect())
 }
 
-pub(super) async fn of_cluster(storage: &Storage, scope: &str) -> Result<Vec<Record>, MetaError> {
+pub(super) async fn of_cluster(topics: &Topics, scope: &str) -> Result<Vec<Record>, TopicError> {
+    let storage = &topics.storage;
     let (mut records, tenant) = (Vec::new(), scope.split('/').next());
     for kind in CLUSTER_KINDS {
         let is_wanted =
             |it: &Record| scope.is_empty() || !kind.is_of_tenant() || it.name.split('/').next() == tenant;
         records.extend(
-            list(storage, kind, cluster_prefix(&storage.keys, kind)).await?.into_iter().filter(is_wanted),
+            list(storage, kind, cluster_prefix(&storage.keys, kind))
+                .await
+                .map_err(of_metadata)?
+                .into_iter()
+                .filter(is_wanted),
         );
+    }
+    for user in records.iter_mut().filter(|it| it.kind() == RecordKind::User) {
+        user.value = topics
+            .context
+            .namespaces
+            .secrets()
+            .protect_record(take(&mut user.value))
+            .await
+            .map_err(of_catalog)?;
     }
     Ok(records)
 }
@@ -91,7 +109,26 @@ pub(super) fn bundles_of(policies: &Policies) -> Result<Bundles, TopicError> {
     bundles.ok_or_else(|| unreadable("the bundle boundaries are corrupt"))
 }
 
+/// Fails if there is a record that brokers below cluster level 8 would ignore, or could not read.
+pub(super) async fn check_level(topics: &Topics, records: &[Record]) -> Result<(), TopicError> {
+    let is_encrypted = |user: User| user.access_keys.values().any(|it| matches!(it, Secret::Encrypted(_)));
+    let needs_level = |record: &Record| match record.kind() {
+        RecordKind::Acl => true,
+        RecordKind::User => decode(&record.value).is_ok_and(is_encrypted),
+        _ => false,
+    };
+    if records.iter().any(needs_level) {
+        topics
+            .context
+            .level
+            .require(Level::TENANT_ISOLATION, "restoring the ACLs or secrets of this backup")
+            .await?;
+    }
+    Ok(())
+}
+
 pub(super) async fn restore_cluster(topics: &Topics, request: &RestoreCluster) -> Result<(), TopicError> {
+    check_level(topics, &request.image.records).await?;
     let (store, keys) = (&*topics.storage.metadata, &topics.storage.keys);
     for record in &request.image.records {
         let kind = RecordKind::try_from(record.kind).map_err(invalid)?;
@@ -107,6 +144,9 @@ pub(super) async fn restore_cluster(topics: &Topics, request: &RestoreCluster) -
             let mut allowed_clusters = old.map(|it| it.allowed_clusters).unwrap_or_default();
             allowed_clusters.insert(topics.context.config.cluster.clone());
             value = encode(&Tenant { allowed_clusters, ..decode(&value).map_err(invalid)? });
+        }
+        if kind == RecordKind::User {
+            value = topics.context.namespaces.secrets().protect_record(value).await.map_err(of_catalog)?;
         }
         let unchanged = match existing {
             None => Compare::Absent(key.clone()),

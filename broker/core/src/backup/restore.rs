@@ -91,7 +91,8 @@ impl<'a> Restore<'a> {
     }
 
     /// Says at which ages the restored messages will expire.
-    pub fn check(self, request: &RestoreNamespace) -> Result<Checked, TopicError> {
+    pub async fn check(self, request: &RestoreNamespace) -> Result<Checked, TopicError> {
+        records::check_level(self.topics, &request.image.records).await?;
         let topics = age_limits::of_topics(self.topics, request, self.name, self.policies(request)?)?;
         Ok(Checked { topics, knows_age_limits: true })
     }
@@ -99,6 +100,7 @@ impl<'a> Restore<'a> {
     /// Reserves the name, and writes the records of topics and schemas. It replaces an unused namespace, or continues a
     /// staged restore.
     pub async fn begin(self, request: &RestoreNamespace) -> Result<(), TopicError> {
+        records::check_level(self.topics, &request.image.records).await?;
         let policies = self.policies(request)?;
         let record = RestoreRecord {
             origin: request.origin.clone(),

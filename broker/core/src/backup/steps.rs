@@ -53,7 +53,7 @@ impl Backups<'_> {
         Ok(ClusterImage {
             name: context.config.cluster.clone(),
             namespaces: names.map(|it| it.to_string()).collect(),
-            records: records::of_cluster(storage, scope).await.map_err(of_metadata)?,
+            records: records::of_cluster(self.0, scope).await?,
             store,
         })
     }

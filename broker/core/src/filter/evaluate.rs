@@ -128,7 +128,7 @@ pub(super) enum Expression {
         is_negated: bool,
     },
     In(Box<Self>, Vec<Self>),
-    Like(Box<Self>, regex::Regex),
+    Like(Box<Self>, super::like::Like),
     IsNull(Box<Self>),
     Not(Box<Self>),
     All(Vec<Self>),

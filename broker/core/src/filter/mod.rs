@@ -1,10 +1,11 @@
 //! Subscription filters: SQL-92 selectors over a message's properties and key, as in JMS and RocketMQ.
 //!
-//! `docs/guides/filters.md` describes the language. Matching allocates only for some JMS header fields.
+//! `docs/guides/filters.md` describes the language. Matching allocates only for some JMS header fields and long patterns.
 
 mod evaluate;
 mod jms;
 mod lexer;
+mod like;
 mod parser;
 #[cfg(test)]
 mod tests;

@@ -2,15 +2,14 @@
 
 use super::evaluate::{Expression, Number};
 use super::lexer::{Token, tokens};
+use super::like::{Like, Part};
 use super::{Filter, FilterError, NAMES_MAX, jms};
-use regex::RegexBuilder;
 use std::cmp::Ordering;
 
 /// The deepest nesting of parentheses, `NOT` and signs. It bounds the stack of parsing and of evaluation.
 const DEPTH_MAX: usize = 16;
 /// The most `LIKE` patterns, each of which may scan a whole property.
 const PATTERNS_MAX: usize = 32;
-const PATTERN_BYTES_MAX: usize = 128 << 10;
 
 type Parsed<T = Expression> = Result<T, FilterError>;
 
@@ -157,8 +156,7 @@ impl Parser {
         Ok(values)
     }
 
-    /// Translates a `LIKE` pattern into a regular expression, which matches in linear time.
-    fn pattern(&mut self) -> Parsed<regex::Regex> {
+    fn pattern(&mut self) -> Parsed<Like> {
         self.patterns += 1;
         if self.patterns > PATTERNS_MAX {
             return self.fail("the expression has more than 32 LIKE patterns");
@@ -170,22 +168,22 @@ impl Parser {
             }
             text => text.and_then(|text| text.chars().next()),
         };
-        let (mut regex, mut chars) = (String::from(r"(?s)\A"), pattern.chars());
-        let literal = |c: char| regex::escape(c.encode_utf8(&mut [0; 4]));
+        let mut first = Part::new();
+        let mut others = Vec::<Part>::new();
+        let mut chars = pattern.chars();
         while let Some(c) = chars.next() {
+            let part = others.last_mut().unwrap_or(&mut first);
             match c {
                 _ if Some(c) == escape => match chars.next() {
-                    Some(escaped) => regex += &literal(escaped),
+                    Some(escaped) => part.push(Some(escaped)),
                     None => return self.fail("the LIKE pattern ends with its escape character"),
                 },
-                '%' => regex += ".*",
-                '_' => regex += ".",
-                _ => regex += &literal(c),
+                '%' => others.push(Part::new()),
+                '_' => part.push(None),
+                _ => part.push(Some(c)),
             }
         }
-        let mut builder = RegexBuilder::new(&(regex + r"\z"));
-        let built = builder.size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX).build();
-        built.or_else(|_| self.fail("the LIKE pattern is too complex"))
+        Ok(Like::new(first, others))
     }
 
     fn sum(&mut self) -> Parsed {

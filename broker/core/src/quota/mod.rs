@@ -35,4 +35,5 @@ pub(crate) use budget::{BudgetShares, PublishPermit};
 pub(crate) use limiter::{Amount, Rate, RateLimiter, Unit, Wait};
 pub use limits::RateScope;
 pub(crate) use publish_rates::PublishRates;
+pub use storage::Arrival;
 pub(crate) use storage::TopicSize;

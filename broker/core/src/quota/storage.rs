@@ -14,6 +14,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+/// How a message reaches a topic. The storage quota refuses a message only when it first arrives.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Arrival {
+    /// From a client.
+    #[default]
+    New,
+    /// From another place in the tenant: it is a dead letter, is due, or has been committed.
+    Moved,
+}
+
 /// The size of one or more topics, without replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,11 +35,32 @@ pub(crate) struct Size {
     /// Non-partitioned topics. Partitions are counted from their parent's record, because an unused
     /// partition has no record of its own.
     pub(crate) topics: u64,
+    /// Bytes of AMQP declarations. They count as metadata, and are not part of `stored`.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) declared: u64,
+}
+
+fn is_zero(bytes: &u64) -> bool {
+    *bytes == 0
+}
+
+/// The sums of a tenant's shares.
+#[derive(Default)]
+struct Totals {
+    stored: AtomicU64,
+    declared: AtomicU64,
+}
+
+/// Changes one part of a sum.
+fn set_part(part: &AtomicU64, sum: &AtomicU64, bytes: u64) {
+    if part.load(Relaxed) != bytes {
+        sum.fetch_add(bytes.wrapping_sub(part.swap(bytes, Relaxed)), Relaxed);
+    }
 }
 
 impl Size {
     pub(crate) fn of_topic(name: &TopicName, stored: u64, offloaded: u64) -> Self {
-        Self { stored, offloaded, topics: name.partition_index().is_none().into() }
+        Self { stored, offloaded, topics: name.partition_index().is_none().into(), declared: 0 }
     }
 
     fn plus(self, other: Self) -> Self {
@@ -37,6 +68,7 @@ impl Size {
             stored: self.stored + other.stored,
             offloaded: self.offloaded + other.offloaded,
             topics: self.topics + other.topics,
+            declared: self.declared + other.declared,
         }
     }
 }
@@ -47,30 +79,35 @@ struct Share {
     epoch: OwnerEpoch,
     stored: AtomicU64,
     offloaded: AtomicU64,
+    declared: AtomicU64,
     topics: u64,
     /// The topic was deleted. The share stays until its bundle is scanned, so that a scan in progress does
     /// not add the topic again.
     deleted: AtomicBool,
-    tenant_stored: Arc<AtomicU64>,
+    totals: Arc<Totals>,
 }
 
 impl Share {
-    fn new(tenant_stored: &Arc<AtomicU64>, epoch: OwnerEpoch, size: Size) -> Self {
-        tenant_stored.fetch_add(size.stored, Relaxed);
+    fn new(totals: &Arc<Totals>, epoch: OwnerEpoch, size: Size) -> Self {
+        totals.stored.fetch_add(size.stored, Relaxed);
+        totals.declared.fetch_add(size.declared, Relaxed);
         Self {
             epoch,
             stored: size.stored.into(),
             offloaded: size.offloaded.into(),
+            declared: size.declared.into(),
             topics: size.topics,
             deleted: false.into(),
-            tenant_stored: tenant_stored.clone(),
+            totals: totals.clone(),
         }
     }
 
     fn set_stored(&self, bytes: u64) {
-        if self.stored.load(Relaxed) != bytes {
-            self.tenant_stored.fetch_add(bytes.wrapping_sub(self.stored.swap(bytes, Relaxed)), Relaxed);
-        }
+        set_part(&self.stored, &self.totals.stored, bytes);
+    }
+
+    fn set_declared(&self, bytes: u64) {
+        set_part(&self.declared, &self.totals.declared, bytes);
     }
 
     fn size(&self) -> Size {
@@ -81,6 +118,7 @@ impl Share {
             stored: self.stored.load(Relaxed),
             offloaded: self.offloaded.load(Relaxed),
             topics: self.topics,
+            declared: self.declared.load(Relaxed),
         }
     }
 }
@@ -88,6 +126,7 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.set_stored(0);
+        self.set_declared(0);
     }
 }
 
@@ -107,10 +146,10 @@ impl BundleSizes {
         shares.map(Share::size).fold(Size::default(), Size::plus)
     }
 
-    fn set_reported(&mut self, tenant_stored: &Arc<AtomicU64>, epoch: OwnerEpoch, size: Size) {
+    fn set_reported(&mut self, totals: &Arc<Totals>, epoch: OwnerEpoch, size: Size) {
         // Drop the old figures first. The tenant's total may be too low for a moment, but never too high.
         *self = Self { epoch, reported: None, topics: HashMap::new(), is_scanned: false };
-        self.reported = Some(Share::new(tenant_stored, epoch, size));
+        self.reported = Some(Share::new(totals, epoch, size));
     }
 
     /// Makes this broker the source of the bundle's figures.
@@ -124,15 +163,14 @@ impl BundleSizes {
 #[derive(Default)]
 struct TenantSizes {
     bundles: HashMap<Bundle, BundleSizes>,
-    /// The sum of the shares.
-    stored: Arc<AtomicU64>,
+    totals: Arc<Totals>,
 }
 
 #[derive(Default)]
 struct Table(HashMap<TenantName, TenantSizes>);
 
 impl Table {
-    fn entry(&mut self, bundle: &Bundle) -> (&mut BundleSizes, &Arc<AtomicU64>) {
+    fn entry(&mut self, bundle: &Bundle) -> (&mut BundleSizes, &Arc<Totals>) {
         let empty = || BundleSizes {
             epoch: OwnerEpoch(0),
             reported: None,
@@ -140,7 +178,7 @@ impl Table {
             is_scanned: false,
         };
         let tenant = self.0.entry(bundle.namespace.tenant().clone()).or_default();
-        (tenant.bundles.entry(bundle.clone()).or_insert_with(empty), &tenant.stored)
+        (tenant.bundles.entry(bundle.clone()).or_insert_with(empty), &tenant.totals)
     }
 
     fn bundles(&self, tenant: &TenantName) -> impl Iterator<Item = (&Bundle, &BundleSizes)> {
@@ -158,10 +196,20 @@ pub(crate) struct StorageTable {
 impl StorageTable {
     /// Starts to track a topic that was just loaded.
     pub(crate) fn track(&self, bundle: &Bundle, epoch: OwnerEpoch, name: &TopicName) -> TopicSize {
+        self.insert(bundle, epoch, name, Size::of_topic(name, 0, 0))
+    }
+
+    /// Starts to track the rows of a shard that was just loaded, under the name of its placement. No record has their size,
+    /// so they do not count between a change of the owner and the next load.
+    pub(crate) fn track_rows(&self, bundle: &Bundle, epoch: OwnerEpoch, placement: &TopicName) -> TopicSize {
+        self.insert(bundle, epoch, placement, Size::default())
+    }
+
+    fn insert(&self, bundle: &Bundle, epoch: OwnerEpoch, name: &TopicName, size: Size) -> TopicSize {
         let mut table = self.table.lock();
-        let (sizes, tenant_stored) = table.entry(bundle);
+        let (sizes, totals) = table.entry(bundle);
         sizes.track(epoch);
-        let share = Arc::new(Share::new(tenant_stored, epoch, Size::of_topic(name, 0, 0)));
+        let share = Arc::new(Share::new(totals, epoch, size));
         sizes.topics.insert(name.clone(), share.clone());
         self.recent.insert(name.tenant());
         TopicSize { bundle: bundle.clone(), share, marker: self.recent.marker(name.tenant()) }
@@ -183,12 +231,12 @@ impl StorageTable {
     /// bundle until another broker reports them.
     pub(crate) fn assign(&self, tenant: &TenantName, assigned: &HashMap<Bundle, OwnerEpoch>) {
         let mut table = self.table.lock();
-        let TenantSizes { bundles, stored } = table.0.entry(tenant.clone()).or_default();
+        let TenantSizes { bundles, totals } = table.0.entry(tenant.clone()).or_default();
         for (_, sizes) in bundles.iter_mut().filter(|(bundle, _)| !assigned.contains_key(bundle)) {
             // A topic is loaded if this broker acquired the bundle after the assignment was read.
             let is_in_use = sizes.topics.values().any(|share| Arc::strong_count(share) > 1);
             if !is_in_use {
-                sizes.set_reported(stored, sizes.epoch, sizes.total());
+                sizes.set_reported(totals, sizes.epoch, sizes.total());
             }
         }
         for (bundle, epoch) in assigned {
@@ -210,13 +258,13 @@ impl StorageTable {
     /// which is newer and includes its open ledger.
     pub(crate) fn scanned(&self, bundle: &Bundle, epoch: OwnerEpoch, topics: Vec<(TopicName, Size)>) {
         let mut table = self.table.lock();
-        let (sizes, tenant_stored) = table.entry(bundle);
+        let (sizes, totals) = table.entry(bundle);
         if sizes.epoch != epoch || sizes.is_scanned || sizes.reported.is_some() {
             return;
         }
         sizes.topics.retain(|_, share| share.epoch >= epoch);
         for (name, size) in topics {
-            sizes.topics.entry(name).or_insert_with(|| Arc::new(Share::new(tenant_stored, epoch, size)));
+            sizes.topics.entry(name).or_insert_with(|| Arc::new(Share::new(totals, epoch, size)));
         }
         sizes.topics.retain(|_, share| !share.deleted.load(Relaxed));
         sizes.is_scanned = true;
@@ -225,9 +273,9 @@ impl StorageTable {
     /// Applies another broker's figures for a bundle, unless newer ones are known.
     pub(crate) fn reported(&self, bundle: &Bundle, epoch: OwnerEpoch, size: Size) {
         let mut table = self.table.lock();
-        let (sizes, tenant_stored) = table.entry(bundle);
+        let (sizes, totals) = table.entry(bundle);
         if epoch > sizes.epoch || (epoch == sizes.epoch && sizes.reported.is_some()) {
-            sizes.set_reported(tenant_stored, epoch, size);
+            sizes.set_reported(totals, epoch, size);
         }
     }
 
@@ -250,7 +298,12 @@ impl StorageTable {
 
     /// A tenant's stored bytes in the whole cluster. Unlike [`Self::total`], it visits no topic.
     pub(crate) fn stored(&self, tenant: &TenantName) -> u64 {
-        self.table.lock().0.get(tenant).map_or(0, |it| it.stored.load(Relaxed))
+        self.table.lock().0.get(tenant).map_or(0, |it| it.totals.stored.load(Relaxed))
+    }
+
+    /// The same for the bytes of its declarations.
+    pub(crate) fn declared(&self, tenant: &TenantName) -> u64 {
+        self.table.lock().0.get(tenant).map_or(0, |it| it.totals.declared.load(Relaxed))
     }
 
     /// A tenant's size in the whole cluster.
@@ -274,6 +327,13 @@ impl TopicSize {
         }
     }
 
+    pub(crate) fn set_declared(&self, bytes: u64) {
+        if self.share.declared.load(Relaxed) != bytes {
+            self.share.set_declared(bytes);
+            self.marker.mark();
+        }
+    }
+
     pub(crate) fn set_offloaded(&self, bytes: u64) {
         self.share.offloaded.store(bytes, Relaxed);
         self.marker.mark();
@@ -281,7 +341,7 @@ impl TopicSize {
 
     /// The bytes that the topic's tenant stores in the whole cluster.
     pub(crate) fn tenant_stored(&self) -> u64 {
-        self.share.tenant_stored.load(Relaxed)
+        self.share.totals.stored.load(Relaxed)
     }
 }
 
@@ -325,7 +385,7 @@ mod tests {
     fn a_bundle_that_changes_its_owner_is_never_counted_twice() {
         let table = StorageTable::default();
         let report = |epoch, stored| {
-            table.reported(&bundle(), OwnerEpoch(epoch), Size { stored, offloaded: 0, topics: 2 });
+            table.reported(&bundle(), OwnerEpoch(epoch), Size { stored, topics: 2, ..Size::default() });
             stored_and_topics(&table)
         };
         assert_eq!([report(1, 50), report(1, 60)], [(50, 2), (60, 2)]);

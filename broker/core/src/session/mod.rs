@@ -39,7 +39,9 @@ use geminga_broker_auth::{
 };
 use geminga_broker_catalog::acls::{Acl, ResourceType};
 use geminga_broker_catalog::clusters::is_replicator;
-use geminga_broker_catalog::{DomainMode, NamespaceError, Pattern, TopicListWatcher, is_listed};
+use geminga_broker_catalog::{
+    DomainMode, NamespaceAcls, NamespaceError, TopicListWatcher, WatchError, is_listed,
+};
 use geminga_broker_cluster::TlsUrls;
 use geminga_broker_cluster::ownership::{BundleOwner, Member};
 use geminga_broker_schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
@@ -161,6 +163,12 @@ impl Session {
     #[must_use]
     pub fn rules(&self, namespace: &NamespaceName, kind: ResourceType) -> Option<Vec<Acl>> {
         self.core.gate.as_ref()?.rules(&self.principal, namespace, kind)
+    }
+
+    /// All ACLs of a namespace, which have the compiled patterns of [`Self::rules`].
+    #[must_use]
+    pub fn acls(&self, namespace: &NamespaceName) -> Arc<NamespaceAcls> {
+        self.core.catalog().acls().of(namespace)
     }
 
     /// Whether a namespace has turned the [bridge](crate::bridge) on.
@@ -322,15 +330,15 @@ impl Session {
     pub fn watch_topics<'a>(
         &'a self,
         namespace: &'a NamespaceName,
-        pattern: Pattern,
+        pattern: String,
     ) -> BoxFuture<'a, Result<TopicListWatcher, TopicError>> {
         Box::pin(async move {
             self.check_listing(namespace)?;
-            self.core
-                .topic_lists
-                .watch(namespace, pattern)
-                .await
-                .map_err(|error| TopicError::metadata(&error))
+            self.core.topic_lists.watch(namespace, pattern).await.map_err(|error| match error {
+                WatchError::Metadata(error) => TopicError::metadata(&error),
+                WatchError::Stopped(_) => TopicError::NotReady,
+                WatchError::Pattern(_) | WatchError::TooSlow => TopicError::NotAllowed(error.to_string()),
+            })
         })
     }
 

@@ -3,8 +3,10 @@
 use super::{Appender, Producer, Session, schemas};
 use crate::core::Core;
 use crate::error::TopicError;
+use crate::quota::Arrival;
 use crate::quota::Direction;
 use crate::table::Rows;
+use crate::topic::ProducerSpec;
 use crate::topic::{Attach, Client, DerivedState, LeasedTopic, LogReader, QueueCursor, TopicHandle};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -190,13 +192,13 @@ impl SharedLog {
     }
 
     /// Adds a producer. It does not count as a connection of the tenant.
-    pub async fn appender(&self) -> Result<Appender, TopicError> {
-        let appender = self.unindexed_appender().await?;
+    pub async fn appender(&self, arrival: Arrival) -> Result<Appender, TopicError> {
+        let appender = self.unindexed_appender(arrival).await?;
         appender.index_batches().await.map(|()| appender)
     }
 
     /// Like [`Self::appender`], but a batch with a sequence needs [`Appender::index_batches`] first.
-    pub async fn unindexed_appender(&self) -> Result<Appender, TopicError> {
+    pub async fn unindexed_appender(&self, arrival: Arrival) -> Result<Appender, TopicError> {
         let (context, name) = (&self.core.topics.context, self.topic.name());
         self.session.check_topic(TopicOperation::Produce, name)?;
         let backoff =
@@ -208,7 +210,7 @@ impl SharedLog {
         let (topic, budget) = (self.topic.clone(), context.quotas.budget_of(name.tenant()));
         let add = |spec| async move {
             let rates = topic.publish_rates();
-            match topic.add_producer(spec).await? {
+            match topic.add_producer(ProducerSpec { is_mover: arrival == Arrival::Moved, ..spec }).await? {
                 Attach::Done(admitted) => Ok(Producer::new(topic, admitted, None, budget, rates.await?)),
                 Attach::HeldBy(_) => Err(TopicError::NotReady),
             }

@@ -7,7 +7,7 @@ mod shard;
 mod tests;
 mod topic_access;
 
-pub use shard::Shard;
+pub use shard::{Charged, Shard};
 
 use crate::core::Core;
 use crate::error::TopicError;
@@ -55,6 +55,9 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Whether the rows are consumer groups, whose lag is measured even if no client loads their shard.
     const HOLDS_GROUPS: bool = false;
+
+    /// The rows that count against a quota.
+    const CHARGED: Option<Charged> = None;
 
     /// `None` unless a new coordinator could continue from the rows written so far. It is called under a lock of the
     /// table, when nobody has held the coordinator for the idle time.
@@ -176,6 +179,9 @@ impl<C: Coordinator> StateTable<C> {
                 continue;
             }
             let this = self.this.upgrade().filter(|_| shard.is_live()).ok_or(TopicError::NotReady)?;
+            if let Some(charged) = C::CHARGED {
+                shard.charge(charged);
+            }
             let (coordinator, users) = ((self.start)(shard.clone(), rows)?, Users::new(idle_timeout));
             let held = users.hold(coordinator.clone());
             shards.released.remove(id);

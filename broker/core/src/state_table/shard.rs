@@ -1,6 +1,7 @@
 //! A loaded shard, which writes its rows to the cursor log of its bundle.
 
 use crate::error::TopicError;
+use crate::quota::TopicSize;
 use crate::reply::Reply;
 use crate::table::{ROW_BYTES_MAX, RowChange, Rows, ShardId, Slots};
 use crate::topics::Topics;
@@ -10,13 +11,22 @@ use geminga_broker_cluster::ownership::Grant;
 use geminga_broker_storage::cursor::{CursorLog, WriteError};
 use geminga_common::metadata::cluster_level::Level;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// The size from which [`Shard::is_full`] is true.
 const SHARD_BYTES_MAX: usize = 32 << 20;
+
+/// The rows of a table that count against a quota of their tenant, by the first byte of their keys.
+#[derive(Clone, Copy)]
+pub enum Charged {
+    /// They hold messages, and count as stored bytes.
+    Messages(&'static [u8]),
+    /// They count as metadata.
+    Declarations(&'static [u8]),
+}
 
 /// A shard that this broker has loaded. Its coordinator keeps the state in memory, and writes each change here.
 pub struct Shard {
@@ -27,6 +37,7 @@ pub struct Shard {
     pub(super) lifetime: CancellationToken,
     log: CursorLog,
     slots: Mutex<Slots>,
+    usage: OnceLock<(Charged, TopicSize)>,
     written: Notify,
     is_released: AtomicBool,
     ended: CancellationToken,
@@ -58,6 +69,7 @@ impl Shard {
                     ended,
                     is_released: false.into(),
                     slots: Mutex::new(slots),
+                    usage: OnceLock::new(),
                 },
                 rows,
             ))
@@ -103,9 +115,38 @@ impl Shard {
                 changes.into_iter().map(|it| slots.apply(it)),
                 Box::new(done),
             );
+            self.report_usage(&slots);
             self.written.notify_one();
         }
         result
+    }
+
+    /// From now on, counts rows against the tenant's quota.
+    pub(super) fn charge(&self, charged: Charged) {
+        let (Charged::Messages(kinds) | Charged::Declarations(kinds)) = charged;
+        let table = &self.topics.context.quotas.storage;
+        self.usage.get_or_init(|| {
+            (charged, table.track_rows(&self.grant.bundle, self.grant.epoch, &self.id.placement()))
+        });
+        let mut slots = self.slots.lock();
+        slots.charge(kinds);
+        self.report_usage(&slots);
+    }
+
+    fn report_usage(&self, slots: &Slots) {
+        match self.usage.get() {
+            Some((Charged::Messages(_), size)) => size.set_stored(slots.charged_bytes as u64),
+            Some((Charged::Declarations(_), size)) => size.set_declared(slots.charged_bytes as u64),
+            None => {}
+        }
+    }
+
+    /// Whether the tenant has reached its storage quota, so that the coordinator must refuse new messages.
+    #[must_use]
+    pub fn is_at_storage_quota(&self) -> bool {
+        let max =
+            self.topics.context.namespaces.quotas().of_tenant(self.id.namespace.tenant()).max_storage_bytes;
+        max.zip(self.usage.get()).is_some_and(|(max, (_, size))| size.tenant_stored() >= max.get())
     }
 
     /// Whether the coordinator must refuse requests that add rows.

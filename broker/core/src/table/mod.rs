@@ -17,4 +17,4 @@ mod rows;
 pub use id::{SHARDS, ShardId, Table};
 pub(crate) use router::{Host, LINK_PREFIX, Router};
 pub(crate) use rows::Slots;
-pub use rows::{ROW_BYTES_MAX, RowChange, Rows};
+pub use rows::{ROW_BYTES_MAX, ROW_OVERHEAD, RowChange, Rows};

@@ -14,7 +14,7 @@ const VERSION: u8 = 1;
 pub const ROW_BYTES_MAX: usize = 760 << 10;
 
 /// About the memory that a row takes beyond its stored bytes.
-const ROW_OVERHEAD: usize = 100;
+pub const ROW_OVERHEAD: usize = 100;
 
 /// Values by key.
 pub type Rows = BTreeMap<Bytes, Bytes>;
@@ -28,6 +28,9 @@ pub(crate) struct Slots {
     by_key: HashMap<Bytes, (u64, usize)>,
     next: u64,
     pub(crate) bytes: usize,
+    /// The first bytes of the keys whose rows count against a quota, and the size of those rows.
+    charged_kinds: &'static [u8],
+    pub(crate) charged_bytes: usize,
 }
 
 impl Slots {
@@ -48,7 +51,18 @@ impl Slots {
         Ok((slots, rows))
     }
 
+    /// Selects the rows that count in [`Self::charged_bytes`], by the first byte of their keys.
+    pub(crate) fn charge(&mut self, kinds: &'static [u8]) {
+        self.charged_kinds = kinds;
+        self.charged_bytes = self.by_key.iter().map(|(key, (_, size))| self.charge_of(key, *size)).sum();
+    }
+
+    fn charge_of(&self, key: &[u8], size: usize) -> usize {
+        if key.first().is_some_and(|kind| self.charged_kinds.contains(kind)) { size } else { 0 }
+    }
+
     fn insert(&mut self, key: Bytes, slot: u64, stored: &Bytes) {
+        self.charged_bytes += self.charge_of(&key, stored.len() + ROW_OVERHEAD);
         self.by_key.insert(key, (slot, stored.len() + ROW_OVERHEAD));
         self.bytes += stored.len() + ROW_OVERHEAD;
         self.next = self.next.max(slot + 1);
@@ -57,6 +71,7 @@ impl Slots {
     pub(crate) fn apply(&mut self, (key, value): RowChange) -> (AttachmentKey, Bytes) {
         let (slot, size) = self.by_key.remove(&key).unwrap_or((self.next, 0));
         self.bytes -= size;
+        self.charged_bytes -= self.charge_of(&key, size);
         let Some(value) = value else { return (AttachmentKey::Row(slot), Bytes::new()) };
         let stored = Bytes::from([&[VERSION][..], &(key.len() as u32).to_be_bytes(), &key, &value].concat());
         self.insert(stored.slice(5..5 + key.len()), slot, &stored);

@@ -144,6 +144,7 @@ pub async fn secure_core(cluster: &TestCluster, plugins: Plugins) -> Arc<Core> {
         let tenant = Tenant {
             admin_roles: admins,
             allowed_clusters: policies.replication_clusters.iter().cloned().collect(),
+            ..Tenant::default()
         };
         namespaces.create_tenant(name.tenant(), &tenant).await.unwrap();
         namespaces.create_namespace(&name, &policies).await.unwrap();

@@ -46,6 +46,8 @@ pub struct ProducerSpec {
     pub supports_partial_producer: bool,
     /// It copies the records of a mirror's source.
     pub is_mirror: bool,
+    /// Its messages are already stored elsewhere in the tenant, so the storage quota does not stop it.
+    pub is_mover: bool,
 }
 
 impl ProducerSpec {
@@ -65,6 +67,7 @@ impl ProducerSpec {
             encrypted: false,
             supports_partial_producer: false,
             is_mirror: false,
+            is_mover: false,
         }
     }
 }

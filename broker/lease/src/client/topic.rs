@@ -13,6 +13,7 @@ use crate::types::{Properties, SubscribeOptions, TopicStats, is_paused, set_paus
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::{DomainMode, InactiveDeleteMode, InactiveTopicPolicies, NamespaceError};
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::session::Admin;
 use geminga_broker_core::topic::{Client, Start, UNCLAIMED_SUBSCRIPTION};
 use geminga_broker_core::{Core, Session, TopicError};
@@ -111,8 +112,19 @@ impl Topic {
 
     /// Opens a publisher. With `keeps_unclaimed`, a topic without subscriptions keeps the messages for its first.
     pub async fn publisher(&self, client: &Arc<dyn Client>, keeps_unclaimed: bool) -> Result<Publisher> {
+        self.publisher_for(Arrival::New, client, keeps_unclaimed).await
+    }
+
+    /// Like [`Self::publisher`], also for messages that are moved within the tenant.
+    pub async fn publisher_for(
+        &self,
+        arrival: Arrival,
+        client: &Arc<dyn Client>,
+        keeps_unclaimed: bool,
+    ) -> Result<Publisher> {
         let access = self.authorize(TopicOperation::Produce, None)?;
-        self.handle(client, access, Role::Publish { keeps_unclaimed }).await.map(Publisher)
+        let role = Role::Publish { keeps_unclaimed, is_mover: arrival == Arrival::Moved };
+        self.handle(client, access, role).await.map(Publisher)
     }
 
     /// Opens a reader of an existing topic.

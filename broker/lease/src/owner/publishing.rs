@@ -5,6 +5,7 @@ use crate::link::{Command, Outlet, Request, Response};
 use crate::types::Published;
 use geminga_broker_core::Reply;
 use geminga_broker_core::mailbox::{Inbox, Mailbox};
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::session::SharedLog;
 use geminga_broker_core::topic::{Appended, BatchRefusal};
 use std::sync::Arc;
@@ -14,11 +15,12 @@ pub(super) type Commands = (Mailbox<Option<Command>>, Inbox<Option<Command>>);
 
 pub(super) async fn serve(
     log: &SharedLog,
+    arrival: Arrival,
     (partition, keeps_unclaimed): (u32, bool),
     (commands, inbox): Commands,
     outlet: &Arc<Outlet>,
 ) -> Result<()> {
-    let (appender, topic) = (Box::pin(log.unindexed_appender()).await?, log.leased());
+    let (appender, topic) = (Box::pin(log.unindexed_appender(arrival)).await?, log.leased());
     let (mut batch, mut is_indexed) = (Vec::new(), false);
     loop {
         inbox.take(&mut batch).await;

@@ -8,6 +8,7 @@ use crate::link::{Command, Consume, Creation, Notice, Open, Origin, Outlet, Role
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_core::mailbox::{Inbox, Mailbox, mailbox};
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::{Caller, Sender};
 use geminga_broker_core::session::SharedLog;
 use geminga_broker_core::{Core, Session};
@@ -86,8 +87,9 @@ impl Owners {
                 .boxed()
                 .await
             }
-            Role::Publish { keeps_unclaimed } => {
-                publishing::serve(&log, (open.partition, keeps_unclaimed), commands, outlet).await
+            Role::Publish { keeps_unclaimed, is_mover } => {
+                let arrival = if is_mover { Arrival::Moved } else { Arrival::New };
+                publishing::serve(&log, arrival, (open.partition, keeps_unclaimed), commands, outlet).await
             }
             _ => {
                 admin::serve((session, open), &log.leased(), self.core.background(), commands.1, outlet)

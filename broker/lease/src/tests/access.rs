@@ -92,7 +92,12 @@ async fn the_owner_checks_the_caller_even_if_no_handle_has() {
     let _leases = Leases::start(&core);
     let consume = Role::Consume(Consume { options: shared(), is_standing: false, resume_at: None });
     for (caller, role, creation, request) in [
-        ("consumer", Role::Publish { keeps_unclaimed: false }, Creation::ByPolicy, Request::Ping),
+        (
+            "consumer",
+            Role::Publish { keeps_unclaimed: false, is_mover: false },
+            Creation::ByPolicy,
+            Request::Ping,
+        ),
         ("producer", consume, Creation::ByPolicy, Request::Ping),
         ("producer", Role::Administer, Creation::Always, Request::Ping),
         ("producer", Role::Administer, Creation::ByPolicy, Request::Admin(AdminCall::Delete(name("s")))),

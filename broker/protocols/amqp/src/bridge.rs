@@ -6,6 +6,7 @@ use crate::wire::{Properties, Property, Value};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::bridge::Bridged;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::{Core, TopicError};
 use geminga_broker_queue::{QueueError, Receipt};
 use geminga_common::names::NamespaceName;
@@ -16,7 +17,12 @@ const CORRELATION: &str = "x-correlation-id";
 const PERSISTENT: u8 = 2;
 const SHORT_MAX: usize = u8::MAX as usize;
 
-pub(crate) async fn to_mqtt(core: &Core, namespace: &NamespaceName, payload: &Bytes) -> Receipt {
+pub(crate) async fn to_mqtt(
+    core: &Core,
+    namespace: &NamespaceName,
+    arrival: Arrival,
+    payload: &Bytes,
+) -> Receipt {
     let message = Message::decode(payload).unwrap_or_default();
     let (properties, text) =
         (message.parsed_properties(), |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok());
@@ -32,6 +38,7 @@ pub(crate) async fn to_mqtt(core: &Core, namespace: &NamespaceName, payload: &By
         reply_to: properties.headers().text(REPLY_TOPIC).map(|it| it.replace('.', "/")),
         ttl_ms: properties.ttl_ms(),
         is_persistent: properties.get(Property::DeliveryMode) == Some(&[PERSISTENT]),
+        arrival,
     };
     let stored = core.bridge().publish(Kind::Mqtt, namespace, bridged).await;
     Receipt::of(async {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 use geminga_broker_core::bridge::Bridged;
+use geminga_broker_core::quota::Arrival;
 use prost::encoding::{decode_varint, encode_varint};
 
 /// For each partition, the index after the messages that were confirmed at some time, as varints. It may be empty.
@@ -61,7 +62,7 @@ impl Message {
         self.expires_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 
-    pub(crate) fn to_bridged(&self) -> Bridged {
+    pub(crate) fn to_bridged(&self, arrival: Arrival) -> Bridged {
         Bridged {
             name: self.topic.to_string(),
             payload: self.payload.clone(),
@@ -75,6 +76,7 @@ impl Message {
             reply_to: self.response_topic.as_deref().map(str::to_owned),
             ttl_ms: self.expiry_secs.map(|secs| u64::from(secs) * 1000),
             is_persistent: self.qos > 0,
+            arrival,
         }
     }
 

@@ -4,8 +4,10 @@ use crate::context::{Context, parse_topic};
 use crate::respond;
 use crate::wire_error::lookup_error;
 use geminga_broker_catalog::{DomainMode, NamespaceError, Pattern, filter_topics, topics_hash};
+use geminga_broker_core::TopicError;
 use geminga_common::ids::RequestId;
-use geminga_common::names::NamespaceName;
+use geminga_common::low_priority::Stopped;
+use geminga_common::names::{NamespaceName, TopicName};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{self as wire, ServerError};
 
@@ -86,6 +88,22 @@ pub(crate) fn lookup(cx: &Context, command: wire::CommandLookupTopic) {
     });
 }
 
+/// The topics that match, and `true`. If the pattern is unsupported or too expensive, all topics: the client filters them.
+async fn matching(
+    cx: &Context,
+    namespace: &NamespaceName,
+    names: Vec<TopicName>,
+    pattern: Option<String>,
+) -> Result<(Vec<TopicName>, bool), Stopped> {
+    let Some(pattern) = pattern else { return Ok((names, false)) };
+    let filter = move || match Pattern::new(&pattern).ok().and_then(|pattern| filter_topics(&names, &pattern))
+    {
+        Some(matching) => (matching, true),
+        None => (names, false),
+    };
+    cx.core.tenant_pool().run(namespace.tenant(), filter).await
+}
+
 /// Handles GET_TOPICS_OF_NAMESPACE: lists a namespace's topics, optionally filtered by a pattern.
 pub(crate) fn topics(cx: &Context, command: wire::CommandGetTopicsOfNamespace) {
     use wire::command_get_topics_of_namespace::Mode;
@@ -111,20 +129,16 @@ pub(crate) fn topics(cx: &Context, command: wire::CommandGetTopicsOfNamespace) {
             }
             Err(error) => return respond::refusal(peer, request, &error),
         };
-        // If the pattern is too long or its syntax is unsupported, return all topics; the client filters
-        // them.
-        let pattern = command.topics_pattern.as_deref().filter(|text| text.len() <= PATTERN_MAX);
-        let pattern = pattern.and_then(|text| Pattern::new(text).ok());
-        let names = match &pattern {
-            Some(pattern) => filter_topics(names, pattern),
-            None => names,
+        let pattern = command.topics_pattern.filter(|text| text.len() <= PATTERN_MAX);
+        let Ok((names, is_filtered)) = matching(&cx, &namespace, names, pattern).await else {
+            return respond::refusal(peer, request, &TopicError::NotReady);
         };
         let hash = topics_hash(names.iter().map(|name| name.as_str()));
         let changed = command.topics_hash.as_deref() != Some(hash.as_str());
         let response = wire::CommandGetTopicsOfNamespaceResponse {
             request_id: request.0,
             topics: if changed { names.iter().map(ToString::to_string).collect() } else { Vec::new() },
-            filtered: Some(pattern.is_some()),
+            filtered: Some(is_filtered),
             topics_hash: Some(hash),
             changed: Some(changed),
         };

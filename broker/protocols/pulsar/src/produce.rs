@@ -66,6 +66,7 @@ async fn create(cx: &Context, command: wire::CommandProducer) -> Result<(), Topi
     let sink = PulsarProducerSink::new(&cx.core, cx.peer.clone(), id, request);
     let spec = ProducerSpec {
         is_mirror: false,
+        is_mover: false,
         client: cx.peer.clone(),
         sink: sink.clone(),
         id: id.0,

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::outbox::UNREAD_MAX;
 use crate::respond;
 use futures::future::OptionFuture;
-use geminga_broker_catalog::{Pattern, TopicListWatcher};
+use geminga_broker_catalog::TopicListWatcher;
 use geminga_broker_core::TopicError;
 use geminga_common::ids::RequestId;
 use geminga_common::names::{NamespaceName, TopicName};
@@ -66,9 +66,7 @@ async fn start(
         let text = format!("the topic pattern has {length} bytes; the limit is {PATTERN_MAX}");
         return Err(TopicError::NotAllowed(text));
     }
-    let pattern =
-        Pattern::new(&command.topics_pattern).map_err(|error| TopicError::NotAllowed(error.to_string()))?;
-    let watcher = cx.session.watch_topics(&namespace, pattern).await?;
+    let watcher = cx.session.watch_topics(&namespace, command.topics_pattern.clone()).await?;
     let topics_hash = watcher.hash();
     let is_known = command.topics_hash.as_ref() == Some(&topics_hash);
     let success = wire::CommandWatchTopicListSuccess {

@@ -48,9 +48,12 @@ pub(crate) fn server_error(error: &TopicError) -> ServerError {
         TopicError::TenantLimit(TenantLimit::Storage(..)) => {
             ServerError::ProducerBlockedQuotaExceededException
         }
-        TopicError::TenantLimit(TenantLimit::Topics(..) | TenantLimit::Connections(..)) => {
-            ServerError::NotAllowedError
-        }
+        TopicError::TenantLimit(
+            TenantLimit::Topics(..)
+            | TenantLimit::Connections(..)
+            | TenantLimit::Namespaces(..)
+            | TenantLimit::Metadata(..),
+        ) => ServerError::NotAllowedError,
         TopicError::QuotaExceeded(exceeded) => match exceeded.policy() {
             QuotaPolicy::ProducerException => ServerError::ProducerBlockedQuotaExceededException,
             QuotaPolicy::ProducerRequestHold | QuotaPolicy::ConsumerBacklogEviction => {

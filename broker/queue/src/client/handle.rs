@@ -9,6 +9,7 @@ use crate::types::{ConsumerOptions, DeleteIf, QueueError, QueueSpec, Stats};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::{Channel, Window};
 use geminga_broker_core::{Core, Session};
 use geminga_common::names::TenantName;
@@ -123,11 +124,16 @@ impl QueueHandle {
     }
 
     /// Waits for room in the publish windows, then queues a message. A crash of the queue's broker may store it twice.
-    pub async fn publish(&self, payload: Bytes) -> Receipt {
+    pub fn publish(&self, payload: Bytes) -> impl Future<Output = Receipt> {
+        self.publish_as(Arrival::New, payload)
+    }
+
+    /// Like [`Self::publish`], also for a message that is moved within the tenant.
+    pub async fn publish_as(&self, arrival: Arrival, payload: Bytes) -> Receipt {
         let size = payload.len() + MESSAGE_OVERHEAD;
         let take = |nth: usize| tokio::task::unconstrained(self.inner.windows[nth].reserve(size));
         let (_room, (reply, result)) = ([take(0).await, take(1).await], oneshot::channel());
-        self.inner.channel.push(Pending::Publish { client: self.client, payload, reply, _room });
+        self.inner.channel.push(Pending::Publish { client: self.client, arrival, payload, reply, _room });
         Receipt(Awaited::Reply { result, _queue: Some(self.clone()) })
     }
 

@@ -5,8 +5,10 @@ use crate::mailbox::Mailbox;
 use crate::owner::Owners;
 use crate::types::{ConsumerOptions, Outcome, QueueError, QueueSpec, Start, Stats};
 use bytes::Bytes;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::{Client, Requests, Room, RouteError, Sender, WithBody};
 use geminga_broker_core::{Session, TopicError};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::retry::Backoff;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,6 +76,7 @@ pub enum Event {
 pub(super) enum Pending {
     Publish {
         client: u64,
+        arrival: Arrival,
         payload: Bytes,
         reply: Reply<()>,
         _room: [Room; 2],
@@ -105,13 +108,13 @@ pub(super) struct State {
     pub(super) keeps_loaded: bool,
     /// Calls by barrier and id. Each is sent when the messages with lower ids than its barrier are confirmed.
     held: BTreeMap<(u64, u64), Pending>,
-    /// Keeps a local queue's unread inputs, which may hold this channel's sender, from being dropped under its lock.
-    _owners: Arc<Owners>,
+    /// Also keeps a local queue's unread inputs, which may hold this channel's sender, from being dropped under its lock.
+    owners: Arc<Owners>,
 }
 
 impl State {
-    pub(super) fn new(spec: QueueSpec, _owners: Arc<Owners>) -> Self {
-        Self { spec, consumers: BTreeMap::new(), keeps_loaded: false, held: BTreeMap::new(), _owners }
+    pub(super) fn new(spec: QueueSpec, owners: Arc<Owners>) -> Self {
+        Self { spec, consumers: BTreeMap::new(), keeps_loaded: false, held: BTreeMap::new(), owners }
     }
 
     /// A call waits for the earlier messages of the handle, so that it sees them.
@@ -168,6 +171,11 @@ impl Client for State {
 
     fn command(&mut self, id: u64, request: &mut Pending) -> Result<WithBody<Command>, QueueError> {
         Ok(match request {
+            Pending::Publish { arrival: Arrival::Moved, payload, .. }
+                if self.owners.core.has_level(Level::TENANT_ISOLATION) =>
+            {
+                WithBody(Command::Move(id), payload.clone())
+            }
             Pending::Publish { payload, .. } => WithBody(Command::Publish(id), payload.clone()),
             Pending::Call(call, _) => Command::Call(id, *call).into(),
             Pending::Cancellation(_) => Command::Call(id, Call::Stats).into(),

@@ -110,9 +110,14 @@ impl Stream<'_> {
         };
         let Some(notices) = self.links.get(&link) else { return Ok(()) };
         match command {
-            Command::Publish(id) => {
+            Command::Publish(id) | Command::Move(id) => {
                 self.traffic.published += 1;
-                self.writer.publish(Publish { id, payload, link: notices.clone() });
+                self.writer.publish(Publish {
+                    id,
+                    arrival: command.arrival(),
+                    payload,
+                    link: notices.clone(),
+                });
             }
             Command::Call(id, call) => Box::pin(self.call((link, id), call, notices.clone())).await?,
             Command::Credit { consumer, messages, bytes } => {

@@ -288,7 +288,8 @@ impl<'a> Task<'a> {
     }
 
     async fn handle(&mut self, input: Input) -> Result<(), QueueError> {
-        self.counted.take_if(|_| !matches!(input, Input::Command(_, Command::Publish(_), _)));
+        self.counted
+            .take_if(|_| !matches!(input, Input::Command(_, Command::Publish(_) | Command::Move(_), _)));
         match input {
             Input::Attach(..) => {}
             Input::Detach(link) => {
@@ -299,8 +300,14 @@ impl<'a> Task<'a> {
             Input::Command(link, command, payload) => {
                 let Some(notices) = self.links.get(&link) else { return Ok(()) };
                 match command {
-                    Command::Publish(id) => {
-                        self.publish(Publish { id, payload, link: notices.clone() }).await?
+                    Command::Publish(id) | Command::Move(id) => {
+                        self.publish(Publish {
+                            id,
+                            arrival: command.arrival(),
+                            payload,
+                            link: notices.clone(),
+                        })
+                        .await?
                     }
                     Command::Call(id, call) => Box::pin(self.call((link, id), call, notices.clone())).await?,
                     Command::Credit { .. } | Command::Settle(..) => {

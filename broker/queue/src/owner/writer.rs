@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::format::NATIVE;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::session::{Appender, QueueRate, SharedLog};
 use geminga_broker_core::topic::NewBatch;
 use geminga_broker_core::{Core, Reply};
@@ -22,6 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Publish {
     pub(super) id: u64,
+    pub(super) arrival: Arrival,
     pub(super) payload: Bytes,
     pub(super) link: Sink<Notice>,
 }
@@ -83,6 +85,29 @@ impl Writer {
     }
 }
 
+/// Opens a producer that takes all `messages`, after failing those that the topic refuses. If it refuses new messages, it may
+/// still take moved ones.
+async fn open_appender(
+    log: &SharedLog,
+    messages: &mut VecDeque<Publish>,
+) -> Result<(Appender, Arrival), QueueError> {
+    let mut arrival = Arrival::New;
+    loop {
+        let refusal = match log.appender(arrival).await.map_err(QueueError::from) {
+            Err(refusal @ QueueError::Refused(_)) => refusal,
+            opened => return opened.map(|appender| (appender, arrival)),
+        };
+        let (refused, others) =
+            messages.drain(..).partition::<VecDeque<_>, _>(|message| message.arrival == arrival);
+        refused.iter().for_each(|message| message.confirm(Err(refusal.clone())));
+        *messages = others;
+        if messages.is_empty() {
+            return Err(refusal);
+        }
+        arrival = Arrival::Moved;
+    }
+}
+
 struct Task {
     core: Arc<Core>,
     kind: Kind,
@@ -131,14 +156,11 @@ impl Task {
         let Some(log) = &self.log else {
             return Some(self.confirm_in_memory(messages));
         };
-        let appender = match self.appender.take().filter(|appender| !appender.is_closed()) {
-            Some(appender) => appender,
-            None => match log.appender().boxed().await.map_err(QueueError::from) {
-                Ok(appender) => appender,
-                Err(error @ QueueError::Refused(_)) => {
-                    messages.drain(..).for_each(|message| message.confirm(Err(error.clone())));
-                    return Some(Mono::ZERO);
-                }
+        let (appender, arrival) = match self.appender.take().filter(|appender| !appender.is_closed()) {
+            Some(appender) => (appender, Arrival::New),
+            None => match Box::pin(open_appender(log, messages)).await {
+                Ok(opened) => opened,
+                Err(QueueError::Refused(_)) => return Some(Mono::ZERO),
                 Err(_) => return None,
             },
         };
@@ -186,7 +208,7 @@ impl Task {
             }
         }
         if failed.is_empty() {
-            self.appender = Some(appender);
+            self.appender = Some(appender).filter(|_| arrival == Arrival::New);
             return Some(Mono::ZERO);
         }
         failed.into_iter().rev().for_each(|message| messages.push_front(message));

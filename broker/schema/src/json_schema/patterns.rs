@@ -1,6 +1,7 @@
 //! Matches property names with the expressions of `patternProperties`, and charges a budget by their compiled size.
 
 use crate::avro::{Budget, Unreadable};
+use geminga_broker_catalog::with_ascii_classes;
 use regex::{Regex, RegexBuilder};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -45,7 +46,7 @@ impl<'a> Patterns<'a> {
 /// As in ECMA-262, which JSON Schema follows, classes such as `\w` are ASCII.
 fn compile(pattern: &str, budget: &mut Budget) -> Result<Option<Compiled>, Unreadable> {
     let classes = pattern.matches(r"\p").count() + pattern.matches(r"\P").count();
-    let text = with_ascii_classes(pattern);
+    let text = with_ascii_classes(pattern, "dw");
     for size in SIZES {
         budget.spend(size / BYTES_PER_STEP + pattern.len() * BYTE_STEPS + classes * CLASS_STEPS)?;
         match RegexBuilder::new(&text).size_limit(size).dfa_size_limit(CACHE_BYTES_MAX).build() {
@@ -55,22 +56,6 @@ fn compile(pattern: &str, budget: &mut Budget) -> Result<Option<Compiled>, Unrea
         }
     }
     Ok(None)
-}
-
-/// Replaces `\d`, `\w` and their opposites. The results are valid inside brackets too.
-fn with_ascii_classes(pattern: &str) -> String {
-    let mut text = String::new();
-    let mut chars = pattern.chars();
-    while let Some(next) = chars.next() {
-        match (next == '\\').then(|| chars.next()).flatten() {
-            Some('d') => text += "[0-9]",
-            Some('D') => text += "[^0-9]",
-            Some('w') => text += "[0-9A-Z_a-z]",
-            Some('W') => text += "[^0-9A-Z_a-z]",
-            escaped => text.extend([next].into_iter().chain(escaped)),
-        }
-    }
-    text
 }
 
 #[cfg(test)]

@@ -143,6 +143,7 @@ async fn store(
     change.writes.insert(schema_key(id), Some(encode(schema)));
     change.writes.insert(guid_key(&schema.guid), Some(encode(&known.unwrap_or(id))));
     change.state.last_id = change.state.last_id.max(id);
+    change.growth += schema_bytes(schema);
     change.state.bytes += schema_bytes(schema);
     Ok(id)
 }
@@ -179,6 +180,7 @@ async fn add(
             "a subject has at most 5000 versions, and a namespace 64 MiB of schemas. Delete some permanently";
         return Err(NotPermitted(limits.into()));
     }
+    change.growth += version_bytes(name);
     change.writes.insert(usage_key(id, name), Some(Default::default()));
     let mut changed = BTreeMap::from([(name, subject)]);
     for reference in &schema.references {

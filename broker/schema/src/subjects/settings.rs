@@ -45,6 +45,7 @@ pub async fn configure(
             }
         }
         if let Some(name) = name {
+            change.growth = if before == Settings::default() { super::store::version_bytes(name) } else { 0 };
             change.put_subject(name, &subject);
         }
         if after == before || subjects.commit(change).await? {

@@ -114,7 +114,7 @@ impl Subjects {
             Some(found) => (decode(&found.value)?, Compare::ModRevision(key, found.mod_revision)),
             None => (State::default(), Compare::Absent(key)),
         };
-        Ok(Change { state, compares: vec![guard, unchanged], writes: BTreeMap::new() })
+        Ok(Change { state, compares: vec![guard, unchanged], writes: BTreeMap::new(), growth: 0 })
     }
 
     /// Whether nothing has changed since a change began. Otherwise its reads may contradict each other.
@@ -125,6 +125,8 @@ impl Subjects {
 
     /// Returns `false` if the caller must start again. The change may then have been made, or not.
     pub(super) async fn commit(&self, mut change: Change) -> Result<bool> {
+        let _admitted =
+            self.namespaces.metadata_quota().admit(self.namespace.tenant(), change.growth as usize).await?;
         change.writes.insert("state".to_owned(), Some(encode(&change.state)));
         let ops = change.writes.into_iter().map(|(key, value)| match value {
             Some(value) => Op::put(format!("{}{key}", self.prefix), value),
@@ -144,6 +146,8 @@ pub(super) struct Change {
     compares: Vec<Compare>,
     /// The new value of each key; `None` deletes it.
     pub(super) writes: BTreeMap<String, Option<Bytes>>,
+    /// About the bytes that it adds to the tenant's metadata.
+    pub(super) growth: u64,
 }
 
 impl Change {

@@ -1,9 +1,34 @@
-//! The keys that hold credentials: users, revoked tokens, and mirrors with their logins at the source.
+//! The keys that control access: ACLs, users, revoked tokens, and mirrors with their logins at the source.
 
 use super::Keys;
 use crate::names::{NamespaceName, TenantName, percent_encode};
 
 impl Keys {
+    /// The key prefix of the ACLs of all namespaces.
+    #[must_use]
+    pub fn all_acls_prefix(&self) -> String {
+        self.at(format_args!("acl/"))
+    }
+
+    /// The key prefix of a namespace's ACLs.
+    #[must_use]
+    pub fn acls_prefix(&self, namespace: &NamespaceName) -> String {
+        self.at(format_args!("acl/{namespace}/"))
+    }
+
+    /// The key of an ACL. An empty `hash` gives the prefix of all ACLs of the role.
+    #[must_use]
+    pub fn acl(&self, namespace: &NamespaceName, role: &str, hash: &str) -> String {
+        self.at(format_args!("acl/{namespace}/{}/{hash}", percent_encode(role)))
+    }
+
+    /// Parses the namespace from an [`Self::acl`] key.
+    #[must_use]
+    pub fn namespace_of_acl_key(&self, key: &str) -> Option<NamespaceName> {
+        let [tenant, local, _, _] = self.segments("acl", key)?;
+        NamespaceName::new(TenantName::parse(tenant).ok()?, local).ok()
+    }
+
     /// The key of a namespace's mirror, or without a namespace the prefix of all.
     #[must_use]
     pub fn mirror(&self, namespace: Option<&NamespaceName>) -> String {

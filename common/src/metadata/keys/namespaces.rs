@@ -77,6 +77,12 @@ impl Keys {
         self.at(format_args!("quota/{tenant}"))
     }
 
+    /// The key prefixes of the records that count against a tenant's quota for metadata.
+    #[must_use]
+    pub fn metadata_prefixes(&self, tenant: &TenantName) -> [String; 7] {
+        ["ns", "pt", "tp", "acl", "usr", "sch", "reg"].map(|kind| self.at(format_args!("{kind}/{tenant}/")))
+    }
+
     /// The key prefix of all tenants' quotas.
     #[must_use]
     pub fn tenant_quotas_prefix(&self) -> String {

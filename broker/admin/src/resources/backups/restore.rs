@@ -71,7 +71,11 @@ async fn begin(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<S
             RestError { reason: format!("{}. {advice}", error.reason.trim_end_matches('.')), ..error }
         })?;
     }
-    if request.is_check { answer(restore.check(&request)) } else { answer(restore.begin(&request).await) }
+    if request.is_check {
+        answer(restore.check(&request).await)
+    } else {
+        answer(restore.begin(&request).await)
+    }
 }
 
 async fn finish(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Sealed> {

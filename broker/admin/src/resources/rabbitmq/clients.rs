@@ -76,7 +76,7 @@ async fn list(rest: &Rest, req: &Request, _: &()) -> Answer {
         let user = name(req, "user")?;
         all.retain(|it| it["user"] == user);
     }
-    if req.has_param("name") { named(all, &name(req, "name")?) } else { replies::list(req, all) }
+    if req.has_param("name") { named(all, &name(req, "name")?) } else { replies::list(rest, req, all).await }
 }
 
 async fn close(rest: &Rest, req: &Request, _: &()) -> RestResult {

@@ -49,12 +49,12 @@ fn exchange(req: &Request, parameter: &str) -> RestResult<String> {
     Ok(Some(name(req, parameter)?).filter(|it| it != "amq.default").unwrap_or_default())
 }
 
-async fn list(_: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
+async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
     let mut all = Vec::new();
     for host in hosts {
         all.extend(amqp::Exchanges(host).list().await?);
     }
-    replies::list(req, all)
+    replies::list(rest, req, all).await
 }
 
 async fn get(_: &Rest, req: &Request, host: &Management) -> Answer {
@@ -92,14 +92,14 @@ fn with_ends(req: &Request, mut binding: Value) -> RestResult<Value> {
     Ok(binding)
 }
 
-async fn bindings(_: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
+async fn bindings(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
     let (mut all, ends) = (Vec::new(), with_ends(req, json!({}))?);
     for host in hosts {
         all.extend(amqp::Exchanges(host).bindings().await?);
     }
     all.retain(|binding| ends.as_object().into_iter().flatten().all(|(name, value)| binding[name] == *value));
     if !req.has_param("key") {
-        return replies::list(req, all);
+        return replies::list(rest, req, all).await;
     }
     let key = name(req, "key")?;
     all.into_iter().find(|it| it["properties_key"] == key).map(Json).ok_or_else(not_found)

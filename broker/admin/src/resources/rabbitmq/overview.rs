@@ -120,9 +120,11 @@ async fn nodes(rest: &Rest, req: &Request, _: &()) -> Answer {
     );
     members.retain(|it| sees_all || it.id == node(rest));
     replies::list(
+        rest,
         req,
         members.iter().map(|it| json!({ "name": it.id, "type": "disc", "running": true })).collect(),
     )
+    .await
 }
 
 type Verdict = RestResult<Either<Json<Value>, Json<Value, 503>>>;
@@ -152,8 +154,8 @@ async fn listener(rest: &Rest, req: &Request, _: &()) -> Verdict {
 }
 
 /// These features do not exist, so their lists are empty.
-async fn none(_: &Rest, req: &Request, _: &()) -> Answer {
-    replies::list(req, Vec::new())
+async fn none(rest: &Rest, req: &Request, _: &()) -> Answer {
+    replies::list(rest, req, Vec::new()).await
 }
 
 async fn clear(_: &Rest, _: &Request, _: &()) -> RestResult {

@@ -4,15 +4,16 @@ use super::extract::{OwnTenant, body, name, namespace};
 use super::replies::{self, Answer, Stored, not_found};
 use super::route;
 use crate::request::Request;
+use crate::resources::acls::{audit, check_patterns};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::check_role_name;
+use geminga_broker_catalog::AclSelection;
 use geminga_broker_catalog::acls::{Acl, Operation, PatternType, ResourceType};
-use geminga_broker_catalog::{NamespaceError, Policies};
 use geminga_common::names::NamespaceName;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const FIELDS: [(&str, Operation); 3] =
     [("configure", Operation::Create), ("write", Operation::Write), ("read", Operation::Read)];
@@ -30,9 +31,11 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// The permissions in a namespace. Several ACLs for one operation are shown as alternatives, and denials are left out.
 pub(super) fn of(rest: &Rest, namespace: &NamespaceName, user: Option<&str>) -> Vec<Value> {
-    let (policies, mut by_role) = (rest.namespaces.policies(namespace), BTreeMap::<_, Vec<_>>::new());
-    let acls = policies.iter().flat_map(|it| it.acls.of(ResourceType::Amqp));
-    acls.filter(|it| !it.deny && user.is_none_or(|user| it.role == user))
+    let all = rest.namespaces.acls().of(namespace);
+    let mut by_role = BTreeMap::<_, Vec<_>>::new();
+    all.of(ResourceType::Amqp)
+        .iter()
+        .filter(|it| !it.deny && user.is_none_or(|user| it.role == user))
         .for_each(|it| by_role.entry(&it.role).or_default().push(it));
     let describe = |(role, acls): (&String, Vec<&Acl>)| {
         let mut described =
@@ -60,7 +63,7 @@ async fn list(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answ
     if user.is_some() && req.has_param("vhost") {
         all.pop().map(Json).ok_or_else(not_found)
     } else {
-        replies::list(req, all)
+        replies::list(rest, req, all).await
     }
 }
 
@@ -69,19 +72,13 @@ pub(super) async fn replace(
     rest: &Rest,
     namespace: &NamespaceName,
     role: &str,
-    acls: Vec<Acl>,
+    acls: BTreeSet<Acl>,
 ) -> RestResult<bool> {
-    let mut existed = false;
-    let change = |policies: &mut Policies| {
-        existed = !policies
-            .acls
-            .remove(|it| it.resource == ResourceType::Amqp && it.role == role && !it.deny)
-            .is_empty();
-        acls.iter().try_for_each(|acl| policies.acls.insert(acl)).map_err(NamespaceError::Refused)
-    };
-    rest.namespaces.update_policies(namespace, change).await?;
-    crate::resources::acls::audit(rest, "GrantPermission", namespace, &acls.into_iter().collect());
-    Ok(existed)
+    let selection =
+        AclSelection { role: Some(role), filter: &|acl| acl.resource == ResourceType::Amqp && !acl.deny };
+    let change = rest.namespaces.acls().change(namespace, &acls, Some(selection)).await?;
+    audit(rest, "GrantPermission", namespace, &acls);
+    Ok(change.has_selected)
 }
 
 /// Returns whether the permission is new. `role` may also be that of a token or a certificate.
@@ -104,6 +101,9 @@ pub(super) async fn store(
         acl.check_name().and(check_role_name(role)).map(|()| acl)
     };
     let acls = FIELDS.into_iter().map(acl).collect::<Result<_, _>>().map_err(RestError::bad_request)?;
+    check_patterns(rest, namespace, &acls)
+        .await?
+        .map_err(|error| RestError::bad_request(error.to_string()))?;
     Ok(!replace(rest, namespace, role, acls).await?)
 }
 
@@ -115,6 +115,6 @@ async fn put(rest: &Rest, req: &Request, _: &OwnTenant) -> RestResult<Stored> {
 
 async fn delete(rest: &Rest, req: &Request, _: &OwnTenant) -> RestResult {
     let existed =
-        replace(rest, &namespace(rest, &name(req, "vhost")?)?, &name(req, "user")?, Vec::new()).await?;
+        replace(rest, &namespace(rest, &name(req, "vhost")?)?, &name(req, "user")?, BTreeSet::new()).await?;
     existed.then_some(NoContent).ok_or_else(not_found)
 }

@@ -19,12 +19,12 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(_: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
+async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
     let mut all = Vec::new();
     for host in hosts {
         all.extend(amqp::Policies(host).list().await?);
     }
-    replies::list(req, all)
+    replies::list(rest, req, all).await
 }
 
 async fn get(_: &Rest, req: &Request, host: &Management) -> Answer {

@@ -40,9 +40,9 @@ pub(super) async fn add_counts(hosts: &[Management], queues: &mut [Value]) {
 }
 
 /// Counting loads a queue, so only those of the page are counted if the order allows that.
-async fn list(_: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
-    let (mut listing, needs_all) =
-        (Listing::filtered(req, all(hosts).await?)?, req.query_text("sort").is_some_and(|it| it != "name"));
+async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
+    let mut listing = Listing::filtered(rest, req, all(hosts).await?).await?;
+    let needs_all = req.query_text("sort").is_some_and(|it| it != "name");
     if !needs_all {
         listing.select()?;
     }

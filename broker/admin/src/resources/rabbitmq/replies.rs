@@ -1,12 +1,15 @@
 //! The answers that the routes share: lists with their filters and pages, statuses, and errors.
 
+use crate::api::ApiError;
 use crate::request::Request;
 use crate::response::{
     HttpResponse, Json, Reply, ResponseSpec, RestError, RestResult, empty_response, with_type,
 };
+use crate::state::Rest;
 use axum::http::{HeaderValue, StatusCode, header};
 use geminga_broker_amqp::ManagementError;
-use geminga_broker_catalog::NamePattern;
+use geminga_broker_catalog::{Classes, NamePattern, NamePatternError};
+use geminga_common::tenant_pool::CpuBudget;
 use serde_json::{Value, json};
 
 const PAGE_SIZE_DEFAULT: usize = 100;
@@ -90,15 +93,20 @@ pub(super) struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
-    pub(super) fn filtered(req: &'a Request, mut items: Vec<Value>) -> RestResult<Self> {
-        let (total, wanted) = (items.len(), req.query_text("name").unwrap_or_default());
-        let pattern =
-            (req.query_text("use_regex") == Some("true")).then(|| NamePattern::new(&format!("(?i){wanted}")));
-        let (pattern, text) = (pattern.transpose().map_err(RestError::bad_request)?, wanted.to_lowercase());
-        items.retain(|it| match (it["name"].as_str().unwrap_or_default(), &pattern) {
-            (name, Some(pattern)) => pattern.is_match(name) == Some(true),
-            (name, None) => name.to_lowercase().contains(&text),
-        });
+    pub(super) async fn filtered(rest: &Rest, req: &'a Request, mut items: Vec<Value>) -> RestResult<Self> {
+        let total = items.len();
+        let wanted = req.query_text("name").unwrap_or_default();
+        if req.query_text("use_regex") == Some("true") {
+            let tenant = rest.amqp.tenant(&rest.session);
+            let pattern = format!("(?i){wanted}");
+            let kept =
+                rest.forwarder.core.tenant_pool().run(&tenant, move || matching(items, &pattern)).await;
+            let kept = kept.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))?;
+            items = kept.map_err(|error| RestError::bad_request(error.to_string()))?;
+        } else {
+            let text = wanted.to_lowercase();
+            items.retain(|it| it["name"].as_str().unwrap_or_default().to_lowercase().contains(&text));
+        }
         Ok(Self { req, items, total, page: None })
     }
 
@@ -148,7 +156,17 @@ impl<'a> Listing<'a> {
     }
 }
 
-pub(super) fn list(req: &Request, items: Vec<Value>) -> Answer {
-    let mut listing = Listing::filtered(req, items)?;
+/// The items whose names match.
+fn matching(mut items: Vec<Value>, pattern: &str) -> Result<Vec<Value>, NamePatternError> {
+    let budget = CpuBudget::start();
+    let pattern = NamePattern::new(pattern, Classes::Ascii)?;
+    items.retain(|it| {
+        budget.allows_more() && pattern.is_match(it["name"].as_str().unwrap_or_default()) == Some(true)
+    });
+    if budget.is_spent() { Err(NamePatternError::TooSlow) } else { Ok(items) }
+}
+
+pub(super) async fn list(rest: &Rest, req: &Request, items: Vec<Value>) -> Answer {
+    let mut listing = Listing::filtered(rest, req, items).await?;
     listing.select().map(|()| listing.finish())
 }

@@ -45,7 +45,7 @@ pub(super) async fn all(rest: &Rest, tenant: &TenantName) -> RestResult<Vec<Valu
 
 async fn list(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answer {
     let all = all(rest, tenant).await?;
-    if req.has_param("name") { named(all, &name(req, "name")?) } else { replies::list(req, all) }
+    if req.has_param("name") { named(all, &name(req, "name")?) } else { replies::list(rest, req, all).await }
 }
 
 async fn without_permissions(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answer {
@@ -54,12 +54,13 @@ async fn without_permissions(rest: &Rest, req: &Request, OwnTenant(tenant): &Own
     let (names, mut users) =
         (BTreeSet::from_iter(granted.iter().map(|it| it["user"].as_str())), all(rest, tenant).await?);
     users.retain(|it| !names.contains(&it["name"].as_str()));
-    replies::list(req, users)
+    replies::list(rest, req, users).await
 }
 
 /// `None` if neither a password nor its hash is given. An empty one turns off login by password.
 async fn credentials(
     rest: &Rest,
+    tenant: &TenantName,
     given: &Value,
 ) -> RestResult<Option<BTreeMap<ScramMechanism, ScramCredential>>> {
     let text = |name: &str| match &given[name] {
@@ -71,9 +72,10 @@ async fn credentials(
         (None, None) => return Ok(None),
         (None | Some(""), None | Some("")) => return Ok(Some([scram::without_password()].into())),
         (None | Some(""), Some(salted)) => BASE64_STANDARD.decode(salted).unwrap_or_default(),
-        (Some(password), _) => return hash(rest, password.to_owned()).await.map(Some),
+        (Some(password), _) => return hash(rest, tenant, password.to_owned()).await.map(Some),
     };
-    let hashed = rest.backend.0.background().blocking(move || scram::from_imported(&salted)).await;
+    let hashed =
+        rest.forwarder.core.tenant_pool().hash_password(tenant, move || scram::from_imported(&salted)).await;
     let hashed = hashed.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))?;
     let invalid = || RestError::bad_request("password_hash must be RabbitMQ's SHA-256 or SHA-512 hash");
     Ok(Some([hashed.ok_or_else(invalid)?].into()))
@@ -99,7 +101,7 @@ fn tags(given: &Value) -> RestResult<Option<Vec<String>>> {
 pub(super) async fn store(rest: &Rest, tenant: &TenantName, name: &str, given: &Value) -> RestResult<bool> {
     check_user_name(name).map_err(RestError::bad_request)?;
     let tags = tags(given)?;
-    let credentials = credentials(rest, given).await?;
+    let credentials = credentials(rest, tenant, given).await?;
     let mut is_new = false;
     let mut change = |Account { user, is_admin }: &mut Account| {
         is_new = user.credentials.is_empty();
@@ -130,7 +132,7 @@ async fn delete(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Re
     rest.namespaces.logins().users(tenant).await?.get(&name).ok_or_else(not_found)?;
     for namespace in rest.namespaces.namespaces_of(tenant) {
         if !permissions::of(rest, &namespace, Some(&name)).is_empty() {
-            permissions::replace(rest, &namespace, &name, Vec::new()).await?;
+            permissions::replace(rest, &namespace, &name, Default::default()).await?;
         }
     }
     rest.namespaces.logins().update_user(tenant, &name, &mut |it| it.user.credentials.clear()).await?;

@@ -55,7 +55,11 @@ async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
         described["tracing"] = false.into();
         all.push(described);
     }
-    if req.has_param("vhost") { all.pop().map(Json).ok_or_else(not_found) } else { replies::list(req, all) }
+    if req.has_param("vhost") {
+        all.pop().map(Json).ok_or_else(not_found)
+    } else {
+        replies::list(rest, req, all).await
+    }
 }
 
 /// Returns whether the virtual host is new. A user who may not change the port's `/` makes one for its own tenant.

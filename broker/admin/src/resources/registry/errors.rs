@@ -2,6 +2,7 @@
 
 use crate::response::RestError;
 use axum::http::StatusCode;
+use geminga_broker_catalog::NamespaceError;
 use geminga_broker_schema::subjects::SubjectError;
 
 pub(super) const NO_LEVEL: u32 = 40408;
@@ -30,7 +31,7 @@ impl From<SubjectError> for RestError {
             SubjectError::NotSoftDeleted(true) => 40407,
             SubjectError::Incompatible(_) => 409,
             SubjectError::Invalid(_) => INVALID_SCHEMA,
-            SubjectError::NotPermitted(_) => 42205,
+            SubjectError::NotPermitted(_) | SubjectError::Namespace(NamespaceError::TenantLimit(_)) => 42205,
             SubjectError::Referenced(_) => 42206,
             SubjectError::Interrupted => 50002,
             SubjectError::Namespace(error) => return error.into(),

@@ -24,6 +24,7 @@ mod quotas;
 pub(crate) mod retained;
 pub(crate) mod schemas;
 pub(crate) mod scope;
+pub(crate) mod secrets;
 pub(crate) mod stats;
 pub(crate) mod subjects;
 pub(crate) mod subscriptions;

@@ -52,10 +52,16 @@ pub struct Limits {
     /// Client connections.
     #[arg(long, value_name = "N", value_parser = count)]
     connections: Option<Value>,
+    /// Namespaces. `unlimited` returns to the tenant's default.
+    #[arg(long, value_name = "N", value_parser = count)]
+    namespaces: Option<Value>,
+    /// Bytes of schemas, ACLs, users, policies and AMQP declarations. `unlimited` returns to the tenant's default.
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    metadata: Option<Value>,
 }
 
 /// The limits, in the order of the fields of [`Limits`].
-const LIMITS: [Column; 7] = [
+const LIMITS: [Column; 9] = [
     ("publish-rate", "publishRateInMsgs", text),
     ("publish-bytes", "publishRateInBytes", size),
     ("dispatch-rate", "dispatchRateInMsgs", text),
@@ -63,6 +69,8 @@ const LIMITS: [Column; 7] = [
     ("storage", "maxStorageBytes", size),
     ("topics", "maxTopics", text),
     ("connections", "maxConnections", text),
+    ("namespaces", "maxNamespaces", text),
+    ("metadata", "maxMetadataBytes", size),
 ];
 
 const TRAFFIC: &[Column] = &[
@@ -93,6 +101,14 @@ fn limit(quota: &Value, (_, field, format): &Column) -> String {
     quota.get(field).map_or_else(|| "unlimited".to_owned(), format)
 }
 
+/// The quota with the default limits, which the usage has.
+fn with_defaults(quota: &Value, usage: &Value) -> Value {
+    let limits = LIMITS
+        .iter()
+        .filter_map(|(_, field, _)| Some((*field, quota.get(field).or(usage.get(field))?.clone())));
+    limits.collect()
+}
+
 impl Verb {
     pub(super) async fn run(&self, Session { client, out }: &Session) -> Result<()> {
         let (Self::Get(name) | Self::Set { name, .. } | Self::Remove(name)) = self;
@@ -108,6 +124,8 @@ impl Verb {
                     storage,
                     topics,
                     connections,
+                    namespaces,
+                    metadata,
                 } = &**limits;
                 let given = [
                     publish_rate,
@@ -117,6 +135,8 @@ impl Verb {
                     storage,
                     topics,
                     connections,
+                    namespaces,
+                    metadata,
                 ];
                 let mut quota: Map<String, Value> = client.get(&resource).await?;
                 quota.extend(
@@ -127,7 +147,8 @@ impl Verb {
             Self::Remove(_) => client.call(Method::DELETE, &resource).await?,
         }
         let quota: Value = client.get(&resource).await?;
-        let rows = LIMITS.map(|it| json!({ "name": it.0, "limit": limit(&quota, &it) }));
+        let limits = with_defaults(&quota, &client.get(&Resource::tenant(&name.tenant).at("usage")).await?);
+        let rows = LIMITS.map(|it| json!({ "name": it.0, "limit": limit(&limits, &it) }));
         out.show(&quota, || table(&rows, &[("QUOTA", "name", text), ("LIMIT", "limit", text)]))
     }
 }
@@ -136,12 +157,17 @@ pub(super) async fn usage(Session { client, out }: &Session, tenant: &TenantName
     let resource = Resource::tenant(tenant);
     let (usage, quota): (Value, Value) =
         (client.get(&resource.at("usage")).await?, client.get(&resource.at("quota")).await?);
+    let limits = with_defaults(&quota, &usage);
     let row = |(it, field): (&Column, &str)| {
-        let share = usage[field].as_f64().zip(quota[it.1].as_f64()).map(|(used, all)| 100.0 * used / all);
+        let share = usage[field].as_f64().zip(limits[it.1].as_f64()).map(|(used, all)| 100.0 * used / all);
         let share = share.map(|share| format!("{share:.0}%"));
-        json!({ "name": it.0, "used": it.2(&usage[field]), "limit": limit(&quota, it), "share": share })
+        json!({ "name": it.0, "used": it.2(&usage[field]), "limit": limit(&limits, it), "share": share })
     };
-    let rows: Vec<_> = LIMITS[4..].iter().zip(["storageSize", "topics", "connections"]).map(row).collect();
+    let rows: Vec<_> = LIMITS[4..]
+        .iter()
+        .zip(["storageSize", "topics", "connections", "namespaces", "metadataBytes"])
+        .map(row)
+        .collect();
     let columns: &[Column] = &[
         ("QUOTA", "name", text),
         ("USED", "used", text),

@@ -11,6 +11,7 @@ use super::repository::Repository;
 use super::tally::Tally;
 use super::upload::Upload;
 use super::verify::{self, Verification};
+use crate::admin::secrets;
 use crate::client::Client;
 use crate::error::coded;
 use crate::output::note;
@@ -197,11 +198,14 @@ impl Args {
                 "Staged {count} from backup {id}. Restore without --stage to make them usable"
             ));
         }
-        let remark = match expired {
+        let mut remark = match expired {
             _ if self.keep_expired => ", without retention times and TTLs. Set those again".to_owned(),
             0 => String::new(),
             count => format!(", except for {}", plural(count, "expired message")),
         };
+        if let count @ 1.. = secrets::report_unreadable(client).await? {
+            remark += &format!(". The brokers cannot decrypt {}", plural(count, "secret"));
+        }
         out.done(format_args!(
             "Restored {} from backup {id}{remark}",
             plural(targets.len() as u64, "namespace")

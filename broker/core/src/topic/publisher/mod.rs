@@ -190,7 +190,7 @@ impl Publisher {
 
     /// Checks the topic's state and policies for a new producer.
     pub(super) fn check_new(&self, topic: &TopicState, spec: &ProducerSpec) -> Result<(), TopicError> {
-        check_writable(topic)?;
+        check_writable(topic, spec)?;
         if topic.policies.is_mirror != spec.is_mirror {
             let text = if spec.is_mirror { "the topic is not a mirror" } else { MIRROR_REFUSAL };
             return Err(TopicError::Precondition(text.to_owned()));
@@ -270,7 +270,7 @@ impl Publisher {
         let overtaken = self.producers.topic_epoch().is_some_and(|current| current > known)
             || (!fences && self.producers.len() > 0);
         let current = if overtaken { Err(TopicError::ProducerFenced) } else { Ok(()) };
-        if let Err(error) = stored.and(connected).and_then(|()| check_writable(topic)).and(current) {
+        if let Err(error) = stored.and(connected).and_then(|()| check_writable(topic, &spec)).and(current) {
             reply.send(Err(error));
             return self.activate_next(topic);
         }
@@ -632,14 +632,14 @@ impl Drop for Publisher {
     }
 }
 
-fn check_writable(topic: &TopicState) -> Result<(), TopicError> {
+fn check_writable(topic: &TopicState, spec: &ProducerSpec) -> Result<(), TopicError> {
     if topic.closing {
         return Err(TopicError::NotReady);
     }
     if topic.log.is_terminated() {
         return Err(TopicError::Terminated);
     }
-    if let Some(limit) = topic.storage_limit() {
+    if let Some(limit) = topic.storage_limit().filter(|_| !spec.is_mover) {
         return Err(limit.into());
     }
     topic.quota_exceeded.map_or(Ok(()), |exceeded| Err(TopicError::QuotaExceeded(exceeded)))

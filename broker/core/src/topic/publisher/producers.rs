@@ -165,12 +165,17 @@ impl Producers {
     }
 
     /// Marks producers with pending sends to be closed after their last receipt, and removes all others,
-    /// including those that wait.
+    /// including those that wait. The storage quota spares movers.
     pub(super) fn drain(&mut self, reason: &TopicError) -> Vec<ProducerSpec> {
-        let idle = self.members.extract_if(.., |_, producer| producer.pending == 0);
+        let is_spared = |spec: &ProducerSpec| spec.is_mover && matches!(reason, TopicError::TenantLimit(_));
+        let idle =
+            self.members.extract_if(.., |_, producer| producer.pending == 0 && !is_spared(&producer.spec));
         let waiting = self.waiting.drain(..).map(|(_, spec)| *spec);
         let removed = idle.map(|(_, producer)| *producer.spec).chain(waiting).collect();
-        self.members.values_mut().for_each(|producer| producer.draining = Some(reason.clone()));
+        self.members
+            .values_mut()
+            .filter(|producer| !is_spared(&producer.spec))
+            .for_each(|producer| producer.draining = Some(reason.clone()));
         self.exclusive = self.exclusive.filter(|key| self.members.contains_key(key));
         removed
     }

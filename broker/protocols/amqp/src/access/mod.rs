@@ -51,8 +51,10 @@ impl Access {
     pub(crate) fn refresh(&mut self) -> Result<(), Exception> {
         self.writable.clear();
         let acls = self.session.rules(&self.namespace, ResourceType::Amqp);
-        if acls.as_ref() != self.rules.as_ref().map(|it| &it.acls) {
-            (self.rules, self.writable_exchange) = (acls.map(Rules::new), None);
+        let rules = acls.map(|acls| Rules::new(acls, &self.session.acls(&self.namespace)));
+        if !rules.as_ref().zip(self.rules.as_ref()).is_some_and(|(new, old)| new.has_same_patterns(old)) {
+            self.rules = rules;
+            self.writable_exchange = None;
         }
 
         match self.rules {

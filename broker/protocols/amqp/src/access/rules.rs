@@ -2,34 +2,39 @@
 
 use crate::error::{Exception, ReplyCode};
 use crate::topology::{Binding, Destination, Request};
-use geminga_broker_catalog::NamePattern;
 use geminga_broker_catalog::acls::Acl;
 use geminga_broker_catalog::acls::Operation::{self, Create, Read, Write};
+use geminga_broker_catalog::{AclPattern, NamespaceAcls};
+use std::sync::Arc;
 
-/// The ACLs of one role, compiled.
+/// The ACLs of one role, with their patterns.
 pub(super) struct Rules {
-    pub(super) acls: Vec<Acl>,
-    /// `None` matches nothing.
-    patterns: Vec<Option<NamePattern>>,
+    acls: Vec<Acl>,
+    /// `None` for an ACL that has just been removed.
+    patterns: Vec<Option<Arc<AclPattern>>>,
 }
 
 impl Rules {
-    pub(super) fn new(acls: Vec<Acl>) -> Self {
-        let patterns =
-            acls.iter().map(|it| NamePattern::new(&it.name).ok().filter(|_| !it.name.is_empty())).collect();
-        Self { acls, patterns }
+    pub(super) fn new(acls: Vec<Acl>, all: &NamespaceAcls) -> Self {
+        Self { patterns: acls.iter().map(|acl| all.pattern(acl)).collect(), acls }
+    }
+
+    pub(super) fn has_same_patterns(&self, other: &Self) -> bool {
+        let address = |pattern: &Option<Arc<AclPattern>>| pattern.as_ref().map(Arc::as_ptr);
+        self.acls == other.acls && self.patterns.iter().map(address).eq(other.patterns.iter().map(address))
     }
 
     /// `name` is that of a queue or an exchange.
     pub(super) fn check(&self, operation: Operation, name: &str) -> Result<(), Exception> {
         let name = if name.is_empty() { "amq.default" } else { name };
+        // A pattern that cannot be decided allows nothing, and denies everything.
         let matches = |deny: bool| {
             let mut relevant = self
                 .acls
                 .iter()
                 .zip(&self.patterns)
                 .filter(|(acl, _)| acl.deny == deny && acl.applies_to(operation));
-            relevant.any(|(_, pattern)| pattern.as_ref().is_some_and(|it| it.is_match(name).unwrap_or(deny)))
+            relevant.any(|(_, pattern)| pattern.as_ref().and_then(|it| it.is_match(name)).unwrap_or(deny))
         };
         if matches(false) && !matches(true) {
             return Ok(());

@@ -8,6 +8,7 @@ use crate::format::Message;
 use crate::publishing::{find_targets, hide_bcc};
 use crate::topology::Targets;
 use crate::wire::Envelope;
+use geminga_broker_core::quota::Arrival;
 
 use std::future::poll_fn;
 
@@ -64,7 +65,8 @@ impl Publisher {
             self.confirms.add_copy(cx.writer.blocked(cx.handle(&target).publish(payload.clone())).await?);
         }
         for exchange in self.targets.exchanges.drain(..) {
-            self.confirms.add_copy(cx.writer.blocked(cx.vhost.pass(exchange, payload.clone())).await?);
+            self.confirms
+                .add_copy(cx.writer.blocked(cx.vhost.pass(Arrival::New, exchange, payload.clone())).await?);
         }
         self.confirms.end_message();
         if self.confirms.is_full() {

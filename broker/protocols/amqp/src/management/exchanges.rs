@@ -40,7 +40,7 @@ impl Exchanges<'_> {
                     json!({
                         "vhost": self.0.name, "name": it.name, "type": it.kind.name(), "durable": it.durable,
                         "auto_delete": it.auto_delete, "internal": it.internal, "arguments": arguments,
-                        "policy": topology.policies.for_exchange(it).map(|it| &it.name),
+                        "policy": topology.exchanges[&it.name].policy().map(|it| &it.name),
                     })
                 };
                 Ok(topology.exchanges.values().map(|it| describe(&it.declared)).collect())

@@ -7,6 +7,7 @@ use crate::publishing::{SizeLimit, check_properties, find_targets, hide_bcc};
 use crate::topology::Targets;
 use crate::wire::{Arguments, FRAME_MAX, Properties, Property};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_queue::{Delivery, Outcome, QueueError};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -132,7 +133,7 @@ impl Messages<'_> {
                 copies.push(self.0.vhost.handle(&queue).publish(payload.clone()).await);
             }
             for exchange in targets.exchanges {
-                copies.push(self.0.vhost.pass(exchange, payload.clone()).await);
+                copies.push(self.0.vhost.pass(Arrival::New, exchange, payload.clone()).await);
             }
             let results = futures::future::join_all(copies).await;
             results

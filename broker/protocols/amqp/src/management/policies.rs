@@ -52,6 +52,7 @@ impl Policies<'_> {
             apply_to: apply_to.unwrap_or_else(|| "all".to_owned()),
             definition: limited(Arguments::from_json(&definition))?,
             priority: priority.unwrap_or(0),
+            classes: self.0.core.catalog().acls().classes().await.map_err(|_| Exception::unavailable())?,
         };
         Ok(!self.change_policy(name, Request::SetPolicy(policy)).await?)
     }

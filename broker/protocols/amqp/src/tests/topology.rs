@@ -23,6 +23,7 @@ fn random_request(rng: &mut Rng) -> Request {
                 apply_to: "all".into(),
                 definition,
                 priority: flag.into(),
+                ..Policy::default()
             })
         }
         0 | 1 => Request::DeclareExchange(Exchange { name, auto_delete: flag, ..Exchange::default() }),
@@ -35,6 +36,11 @@ fn random_request(rng: &mut Rng) -> Request {
     }
 }
 
+fn assigned_policies(topology: &Topology) -> Vec<Option<&str>> {
+    let of_queues = topology.queues.values().map(|it| it.applied.as_ref().map(|it| it.policy.as_str()));
+    of_queues.chain(topology.exchanges.values().map(|it| it.policy().map(|it| it.name.as_str()))).collect()
+}
+
 #[test]
 fn requests_are_idempotent_and_every_prefix_of_their_changes_recovers() {
     let (mut rng, mut topology, mut stored) = (Rng::seeded(1), Topology::new(Vec::new()), BTreeMap::new());
@@ -45,7 +51,9 @@ fn requests_are_idempotent_and_every_prefix_of_their_changes_recovers() {
             stored.extend([change.encode()]);
             topology.apply(change);
             let rows: Vec<_> = stored.values().flatten().map(|value| Row::decode(value).unwrap()).collect();
-            assert_eq!(Topology::new(rows.clone()).snapshot(), topology.snapshot());
+            let loaded = Topology::new(rows.clone());
+            assert_eq!(loaded.snapshot(), topology.snapshot());
+            assert_eq!(assigned_policies(&loaded), assigned_policies(&topology));
             for row in rows {
                 let Row::Binding(binding) = row else { continue };
                 assert_eq!(

@@ -1,12 +1,14 @@
 //! Policies, which give arguments to the queues and exchanges whose names match a pattern. At most one applies to each.
 
 use super::arguments::{QueueArguments, QueueType};
-use super::rows::{Exchange, Policy, Queue};
+use super::rows::{Policy, Queue};
 use crate::error::Exception;
 use crate::wire::{Arguments, Table, Value};
 use QueueType::{Classic, Quorum, Stream};
 use geminga_broker_catalog::NamePattern;
+use geminga_common::tenant_pool::CpuBudget;
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 /// Every declaration is matched against all of them.
 const POLICIES_MAX: usize = 1000;
@@ -85,7 +87,8 @@ impl Policy {
     }
 
     fn check(&self) -> Result<(), Exception> {
-        NamePattern::new(&self.pattern).map_err(Exception::precondition)?;
+        NamePattern::new(&self.pattern, self.classes)
+            .map_err(|error| Exception::precondition(error.to_string()))?;
         if !TARGETS.contains(&&*self.apply_to) || self.definition.is_empty() {
             return Err(Exception::precondition(format!(
                 "a policy needs a definition, and applies to one of {}",
@@ -117,17 +120,72 @@ impl Policy {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Applied {
     pub(crate) policy: String,
+    priority: i64,
     /// The queue's arguments, together with the policy's.
     pub(super) arguments: Arguments,
 }
 
-/// Sorted by precedence.
-#[derive(Default)]
-pub(crate) struct Policies(Vec<(Policy, NamePattern)>);
+/// Orders policies by precedence.
+pub(super) type Rank<'a> = (Reverse<i64>, &'a str);
+
+impl Applied {
+    pub(super) fn rank(&self) -> Rank<'_> {
+        (Reverse(self.priority), &self.policy)
+    }
+}
+
+/// A policy with its compiled pattern.
+pub(super) struct Compiled {
+    pub(super) policy: Policy,
+    pattern: NamePattern,
+}
+
+impl Compiled {
+    pub(super) fn rank(&self) -> Rank<'_> {
+        (Reverse(self.policy.priority), &self.policy.name)
+    }
+
+    /// A stored pattern can have any weight, so it is capped for the sum.
+    fn weight(&self) -> usize {
+        self.pattern.weight().min(u32::MAX as usize)
+    }
+
+    fn matches(&self, name: &str, budget: &CpuBudget) -> bool {
+        budget.allows_more() && self.pattern.is_match(name) == Some(true)
+    }
+
+    pub(super) fn covers_queue(&self, queue: &Queue, budget: &CpuBudget) -> bool {
+        self.policy.fits(QueueType::of(queue.arguments.table())) && self.matches(&queue.name, budget)
+    }
+
+    pub(super) fn covers_exchange(&self, name: &str, budget: &CpuBudget) -> bool {
+        !name.is_empty()
+            && matches!(&*self.policy.apply_to, "all" | "exchanges")
+            && self.matches(name, budget)
+    }
+
+    pub(super) fn applied_to(&self, queue: &Queue) -> Applied {
+        let arguments = merge(queue.arguments.table(), self.policy.definition.table());
+        Applied { policy: self.policy.name.clone(), priority: self.policy.priority, arguments }
+    }
+
+    pub(super) fn alternate(&self) -> Option<String> {
+        self.policy.definition.table().text(ALTERNATE).map(str::to_owned)
+    }
+}
+
+/// The policies of a virtual host.
+#[derive(Clone, Default)]
+pub(crate) struct Policies {
+    /// Sorted by precedence.
+    sorted: Vec<Arc<Compiled>>,
+    /// The sum of the weights of their patterns.
+    pub(super) weight: usize,
+}
 
 impl Policies {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Policy> {
-        self.0.iter().map(|(policy, _)| policy)
+        self.sorted.iter().map(|it| &it.policy)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Policy> {
@@ -135,7 +193,7 @@ impl Policies {
     }
 
     pub(super) fn check(&self, new: &Policy) -> Result<(), Exception> {
-        if self.0.len() >= POLICIES_MAX && self.get(&new.name).is_none() {
+        if self.sorted.len() >= POLICIES_MAX && self.get(&new.name).is_none() {
             return Err(Exception::precondition(format!(
                 "a virtual host has at most {POLICIES_MAX} policies"
             )));
@@ -143,41 +201,23 @@ impl Policies {
         new.check()
     }
 
-    pub(super) fn insert(&mut self, new: Policy) {
-        self.remove(&new.name);
-        let at = self
-            .0
-            .partition_point(|(it, _)| (Reverse(it.priority), &it.name) < (Reverse(new.priority), &new.name));
-        if let Ok(pattern) = NamePattern::new(&new.pattern) {
-            self.0.insert(at, (new, pattern));
-        }
+    /// Replaces any policy of the same name.
+    pub(super) fn insert(&mut self, policy: Policy) -> Option<Arc<Compiled>> {
+        self.remove(&policy.name);
+        let pattern = NamePattern::stored(&policy.pattern, policy.classes)?;
+        let new = Arc::new(Compiled { policy, pattern });
+        self.weight += new.weight();
+        self.sorted.insert(self.sorted.partition_point(|it| it.rank() < new.rank()), new.clone());
+        Some(new)
     }
 
     pub(super) fn remove(&mut self, name: &str) {
-        self.0.retain(|(it, _)| it.name != name);
+        self.weight -=
+            self.sorted.extract_if(.., |it| it.policy.name == name).map(|it| it.weight()).sum::<usize>();
     }
 
-    fn find(&self, name: &str, fits: impl Fn(&Policy) -> bool) -> Option<&Policy> {
-        self.0
-            .iter()
-            .find(|(policy, pattern)| fits(policy) && pattern.is_match(name) == Some(true))
-            .map(|it| &it.0)
-    }
-
-    pub(super) fn for_queue(&self, queue: &Queue) -> Option<Applied> {
-        let own = queue.arguments.table();
-        let policy = self.find(&queue.name, |it| it.fits(QueueType::of(own)))?;
-        Some(Applied { policy: policy.name.clone(), arguments: merge(own, policy.definition.table()) })
-    }
-
-    pub(crate) fn for_exchange(&self, exchange: &Exchange) -> Option<&Policy> {
-        self.find(&exchange.name, |it| {
-            !exchange.name.is_empty() && matches!(&*it.apply_to, "all" | "exchanges")
-        })
-    }
-
-    pub(super) fn alternate_of(&self, exchange: &Exchange) -> Option<String> {
-        let of_policy = || self.for_exchange(exchange)?.definition.table().text(ALTERNATE).map(str::to_owned);
-        exchange.alternate.clone().or_else(of_policy)
+    /// The first policy that `covers` accepts.
+    pub(super) fn find(&self, covers: impl Fn(&Compiled) -> bool) -> Option<&Arc<Compiled>> {
+        self.sorted.iter().find(|it| covers(it))
     }
 }

@@ -11,13 +11,16 @@
 //! A value is the byte 1 (version), then the [`Row`] as JSON. The cursor log has the checksum.
 
 use crate::wire::{Arguments, put_short};
-use geminga_broker_core::table::RowChange;
+use geminga_broker_catalog::Classes;
+use geminga_broker_core::table::{ROW_OVERHEAD, RowChange};
 use geminga_broker_dispatch::hashing::murmur3_31;
 use geminga_common::names::percent_encode;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 const VERSION: u8 = 1;
+/// The first bytes of the keys of all rows but those of followers.
+pub(crate) const DECLARATION_KINDS: &[u8] = b"eqbp";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum ExchangeKind {
@@ -80,6 +83,8 @@ pub(crate) struct Policy {
     pub(crate) apply_to: String,
     pub(crate) definition: Arguments,
     pub(crate) priority: i64,
+    #[serde(default, skip_serializing_if = "Classes::is_unicode")]
+    pub(crate) classes: Classes,
 }
 
 /// Identifies a connection within the cluster.
@@ -184,6 +189,12 @@ pub(crate) enum Change {
 }
 
 impl Change {
+    /// The bytes that it adds to the state table.
+    pub(crate) fn added_bytes(&self) -> usize {
+        let (key, value) = self.encode();
+        value.map_or(0, |value| key.len() + value.len() + ROW_OVERHEAD)
+    }
+
     pub(crate) fn encode(&self) -> RowChange {
         match self {
             Self::Add(row) => {

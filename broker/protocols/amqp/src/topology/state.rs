@@ -2,11 +2,12 @@
 
 use super::arguments::QueueArguments;
 use super::matching::literal_prefix;
-use super::policies::{Applied, Policies};
-use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Queue, Row};
+use super::policies::{Applied, Compiled, Policies};
+use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Policy, Queue, Row};
 use crate::error::Exception;
 use crate::wire::Table;
 use geminga_broker_queue::QueueHandle;
+use geminga_common::tenant_pool::CpuBudget;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -34,11 +35,21 @@ pub(crate) struct ExchangeEntry {
     pub(crate) routing: ExchangeKind,
     /// Its own, or that of its policy.
     pub(crate) alternate: Option<String>,
+    pub(super) policy: Option<Arc<Compiled>>,
     /// The bindings that start here, by the part of their key that must match literally.
     pub(super) index: Index<String>,
 }
 
 impl ExchangeEntry {
+    pub(crate) fn policy(&self) -> Option<&Policy> {
+        self.policy.as_ref().map(|it| &it.policy)
+    }
+
+    pub(super) fn set_policy(&mut self, policy: Option<Arc<Compiled>>) {
+        self.alternate = self.declared.alternate.clone().or_else(|| policy.as_ref()?.alternate());
+        self.policy = policy;
+    }
+
     fn index_key(&self, binding: &Binding) -> String {
         match self.routing {
             ExchangeKind::Direct => binding.key.clone(),
@@ -75,7 +86,7 @@ impl QueueEntry {
         parsed
     }
 
-    fn with_policy(self: &Arc<Self>, applied: Option<Applied>) -> Arc<Self> {
+    pub(super) fn with_policy(self: &Arc<Self>, applied: Option<Applied>) -> Arc<Self> {
         if applied == self.applied {
             return self.clone();
         }
@@ -99,6 +110,11 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
+    /// Whether [`Self::new`] may run on a thread that serves clients.
+    pub(crate) fn is_cheap_to_build(rows: &[Row]) -> bool {
+        !rows.iter().any(|row| matches!(row, Row::Policy(_)))
+    }
+
     /// The rows may be in any order.
     pub(crate) fn new(mut rows: Vec<Row>) -> Self {
         let (exchanges, queues, followers, policies, by_destination) = Default::default();
@@ -133,8 +149,8 @@ impl Topology {
     }
 
     /// Replaces the contents. Queues that remain keep their handles, and so the order of messages in flight.
-    pub(crate) fn restore(&mut self, snapshot: Vec<Row>) {
-        for (name, old) in std::mem::replace(self, Self::new(snapshot)).queues {
+    pub(crate) fn restore(&mut self, new: Self) {
+        for (name, old) in std::mem::replace(self, new).queues {
             if let Some(new) = self.queues.get_mut(&name).filter(|new| new.declared == old.declared) {
                 *new = old.with_policy(new.applied.clone());
             }
@@ -149,10 +165,7 @@ impl Topology {
                     self.exchanges.remove(&exchange.name).is_some() && exchange.kind == ExchangeKind::Delayed,
                 );
             }
-            Change::Remove(Row::Policy(policy)) => {
-                self.policies.remove(&policy.name);
-                self.apply_policies();
-            }
+            Change::Remove(Row::Policy(_)) => self.change_policy(change),
             Change::Remove(Row::Queue(queue)) => drop(self.queues.remove(&queue.name)),
             Change::Remove(Row::Follower(process)) => drop(self.followers.remove(&process)),
             Change::Remove(Row::Binding(binding)) => {
@@ -168,23 +181,13 @@ impl Topology {
     fn add(&mut self, row: Row) {
         match row {
             Row::Exchange(declared) => {
-                let (routing, alternate) = (declared.routing(), self.policies.alternate_of(&declared));
-                self.delayed += usize::from(declared.kind == ExchangeKind::Delayed);
-                self.exchanges.insert(
-                    declared.name.clone(),
-                    ExchangeEntry { declared, routing, alternate, index: Index::new() },
-                );
+                let policy = self.policies.for_exchange(&declared.name, &CpuBudget::unlimited());
+                self.insert_exchange(declared, policy);
             }
-            Row::Policy(policy) => {
-                self.policies.insert(policy);
-                self.apply_policies();
-            }
+            Row::Policy(_) => self.change_policy(Change::Add(row)),
             Row::Queue(declared) => {
-                let (applied, (handle, is_stale)) = (self.policies.for_queue(&declared), Default::default());
-                self.queues.insert(
-                    declared.name.clone(),
-                    Arc::new(QueueEntry { declared, handle, applied, is_stale }),
-                );
+                let applied = self.policies.for_queue(&declared, &CpuBudget::unlimited());
+                self.insert_queue(declared, applied);
             }
             Row::Follower(process) => drop(self.followers.insert(process)),
             Row::Binding(binding) => {
@@ -196,9 +199,22 @@ impl Topology {
         }
     }
 
-    fn apply_policies(&mut self) {
-        self.queues.values_mut().for_each(|it| *it = it.with_policy(self.policies.for_queue(&it.declared)));
-        self.exchanges.values_mut().for_each(|it| it.alternate = self.policies.alternate_of(&it.declared));
+    fn change_policy(&mut self, change: Change) {
+        self.apply_matched(self.matching(change).run(&CpuBudget::unlimited()));
+    }
+
+    pub(super) fn insert_exchange(&mut self, declared: Exchange, policy: Option<Arc<Compiled>>) {
+        self.delayed += usize::from(declared.kind == ExchangeKind::Delayed);
+        let routing = declared.routing();
+        let mut entry =
+            ExchangeEntry { declared, routing, alternate: None, policy: None, index: Index::new() };
+        entry.set_policy(policy);
+        self.exchanges.insert(entry.declared.name.clone(), entry);
+    }
+
+    pub(super) fn insert_queue(&mut self, declared: Queue, applied: Option<Applied>) {
+        let entry = QueueEntry { declared, handle: OnceLock::new(), applied, is_stale: false.into() };
+        self.queues.insert(entry.declared.name.clone(), Arc::new(entry));
     }
 
     pub(crate) fn exchange(&self, name: &str) -> Result<&ExchangeEntry, Exception> {

@@ -2,18 +2,19 @@
 
 use super::link::{Hello, LEASE, ToCoordinator, ToFollower, shard_of};
 use crate::error::Exception;
-use crate::topology::{Change, Request, Row, Topology, plan};
+use crate::topology::{Change, DECLARATION_KINDS, Request, Row, Topology, plan};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_catalog::Changes;
+use geminga_broker_catalog::{Admission, Changes, NamePatternError, NamespaceError};
 use geminga_broker_core::rpc::{Sender, Stream};
-use geminga_broker_core::state_table::{Coordinator, Idle, Shard, StateTable};
+use geminga_broker_core::state_table::{Charged, Coordinator, Idle, Shard, StateTable};
 use geminga_broker_core::table::{Rows, Table};
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::clock::Mono;
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
+use geminga_common::tenant_pool::CpuBudget;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -44,6 +45,8 @@ pub(super) struct Mailbox {
 
 impl Coordinator for Mailbox {
     type Summary = ();
+
+    const CHARGED: Option<Charged> = Some(Charged::Declarations(DECLARATION_KINDS));
 
     fn idle(&self) -> Option<Idle<()>> {
         self.is_idle.load(SeqCst).then_some(Idle { due_ms: None, summary: () })
@@ -116,6 +119,8 @@ struct Task {
     followers: BTreeMap<u64, Follower>,
     /// Applied to `topology`, and not yet stored.
     changes: Vec<Change>,
+    /// The room that they have in the tenant's quota.
+    admitted: Vec<Admission>,
     /// Each answer waits until its version is settled. Followers limit their requests in flight.
     answers: VecDeque<(u64, Sender<ToFollower>, Result<(), Exception>)>,
 }
@@ -130,20 +135,25 @@ impl Task {
         let corrupt = || {
             TopicError::Persistence(Code::RECORD_UNREADABLE, format!("{:?} has a corrupt row", shard.id()))
         };
-        let rows: Option<_> = rows.values().map(|value| Row::decode(value)).collect();
-        let (topology, now) = (Topology::new(rows.ok_or_else(corrupt)?), core.clock().mono());
+        let rows: Vec<_> =
+            rows.values().map(|value| Row::decode(value)).collect::<Option<_>>().ok_or_else(corrupt)?;
+        let now = core.clock().mono();
         // The previous owner may have granted leases just now, unless it was this standalone server.
         let lease_until = if core.peers().all().is_empty() { Mono::ZERO } else { now + LEASE };
         let follower = || Follower { lease_until, remove_at: lease_until, ..Follower::default() };
+        let processes = rows
+            .iter()
+            .filter_map(|row| if let Row::Follower(process) = row { Some(*process) } else { None });
         let mut task = Self {
             core: core.clone(),
             shard: shard.clone(),
-            followers: topology.followers.iter().map(|process| (*process, follower())).collect(),
-            topology,
+            followers: processes.map(|process| (process, follower())).collect(),
+            topology: Topology::new(Vec::new()),
             version: 1,
             with_delays,
             is_settled: false,
             changes: Vec::new(),
+            admitted: Vec::new(),
             answers: VecDeque::new(),
         };
         let ((sender, events), is_idle) = (mpsc::channel(MAILBOX), Arc::<AtomicBool>::default());
@@ -151,13 +161,25 @@ impl Task {
         core.tasks().spawn("amqp topology", OnFailure::Log, async move {
             tokio::select! {
                 () = shard.ended() => {}
-                error = task.run(events, &is_idle) => tracing::debug!(%error, "cannot store the AMQP topology"),
+                error = task.run(rows, events, &is_idle) => tracing::debug!(%error, "cannot store the AMQP topology"),
             }
         });
         Ok(Arc::new(mailbox))
     }
 
-    async fn run(&mut self, mut mailbox: mpsc::Receiver<Event>, is_idle: &AtomicBool) -> TopicError {
+    async fn run(
+        &mut self,
+        rows: Vec<Row>,
+        mut mailbox: mpsc::Receiver<Event>,
+        is_idle: &AtomicBool,
+    ) -> TopicError {
+        let built = if Topology::is_cheap_to_build(&rows) {
+            Ok(Topology::new(rows))
+        } else {
+            self.core.tenant_pool().run(self.shard.id().namespace.tenant(), || Topology::new(rows)).await
+        };
+        let Ok(topology) = built else { return TopicError::NotReady };
+        self.topology = topology;
         loop {
             is_idle.store(self.followers.is_empty(), SeqCst);
             let mut events = Vec::new();
@@ -198,7 +220,9 @@ impl Task {
                     follower.lease_until = self.core.clock().mono() + LEASE;
                     renewed.push(sender);
                 }
-                Some(ToCoordinator::Request(request)) => answers.push((sender, self.execute(&request))),
+                Some(ToCoordinator::Request(request)) => {
+                    answers.push((sender, self.execute(&request).await?))
+                }
             }
         }
         self.remove_absent();
@@ -208,6 +232,7 @@ impl Task {
                 .write(self.changes.iter().map(Change::encode).chain([(FENCE_KEY, None)]).collect())
                 .await?;
         }
+        self.admitted.clear();
         if !self.changes.is_empty() {
             (self.version, self.is_settled) = (self.version + 1, false);
             self.with_delays.extend((self.topology.delayed > 0).then(|| self.shard.id().namespace.clone()));
@@ -232,15 +257,53 @@ impl Task {
         self.changes.push(change);
     }
 
-    fn execute(&mut self, request: &Request) -> Result<(), Exception> {
+    /// Returns the answer to a request. Fails if the broker is stopping.
+    async fn execute(&mut self, request: &Request) -> Result<Result<(), Exception>, TopicError> {
+        let changes = match self.admit(request).await {
+            Ok(changes) => changes,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        for change in changes {
+            if self.topology.is_cheap(&change) {
+                self.change(change);
+                continue;
+            }
+            // An addition is the only change of its request, so a refusal leaves nothing behind.
+            let may_refuse = matches!(change, Change::Add(_));
+            let matching = self.topology.matching(change.clone());
+            let job = move || {
+                let budget = if may_refuse { CpuBudget::start() } else { CpuBudget::unlimited() };
+                Some(matching.run(&budget)).filter(|_| !budget.is_spent())
+            };
+            let matched = self.core.tenant_pool().run(self.shard.id().namespace.tenant(), job).await;
+            let Some(matched) = matched.map_err(|_| TopicError::NotReady)? else {
+                return Ok(Err(Exception::precondition(NamePatternError::TooSlow.to_string())));
+            };
+            self.topology.apply_matched(matched);
+            self.changes.push(change);
+        }
+        Ok(Ok(()))
+    }
+
+    /// Plans a request, and finds room for the row that it adds.
+    async fn admit(&mut self, request: &Request) -> Result<Vec<Change>, Exception> {
         let changes = plan(&self.topology, request)?;
-        if matches!(changes.first(), Some(Change::Add(_))) && self.shard.is_full() {
+        let Some(added @ Change::Add(_)) = changes.first() else { return Ok(changes) };
+        if self.shard.is_full() {
             return Err(Exception::precondition(
                 "the virtual host has too many exchanges, queues and bindings",
             ));
         }
-        changes.into_iter().for_each(|change| self.change(change));
-        Ok(())
+        let tenant = self.shard.id().namespace.tenant();
+        match self.core.catalog().metadata_quota().admit(tenant, added.added_bytes()).await {
+            Ok(room) => self.admitted.push(room),
+            Err(NamespaceError::TenantLimit(limit)) => {
+                return Err(Exception::precondition(limit.to_string()));
+            }
+            // Declarations do not depend on the metadata store, so they go on while it is unavailable.
+            Err(error) => tracing::debug!(%tenant, %error, "cannot check the quota for metadata"),
+        }
+        Ok(changes)
     }
 
     fn broadcast(&self, message: &ToFollower) {
@@ -274,7 +337,8 @@ impl Task {
         }
         for process in absent {
             self.followers.remove(&process);
-            let _never_refused = self.execute(&Request::RemoveFollower(process));
+            let removals = plan(&self.topology, &Request::RemoveFollower(process));
+            removals.into_iter().flatten().for_each(|change| self.change(change));
         }
     }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use geminga_broker_catalog::reserved::DELAYED_TOPIC;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::mailbox::Mailbox;
 use geminga_broker_core::rpc::{Room, Window};
 use geminga_broker_core::topic::{Client, Start};
@@ -28,7 +29,7 @@ const OVERHEAD: usize = 512;
 /// How long a publish rate may keep a due message from its queues, before it is routed again.
 const LEASE: Duration = Duration::from_secs(3600);
 
-type Waiting = (lease::Message, oneshot::Sender<Result<(), QueueError>>, Room);
+type Waiting = (Arrival, lease::Message, oneshot::Sender<Result<(), QueueError>>, Room);
 
 pub(super) struct Delays {
     topic: lease::Topic,
@@ -69,11 +70,12 @@ impl Delays {
     }
 
     /// Waits for room, then queues a message for an exchange.
-    pub(super) async fn add(&self, exchange: String, payload: Bytes) -> Receipt {
+    pub(super) async fn add(&self, arrival: Arrival, exchange: String, payload: Bytes) -> Receipt {
         let due = |it: Message<'_>| Some(it.arrival_ms + delay_ms(it.parsed_properties().headers())?);
         let (deliver_at_ms, (reply, receipt)) = (Message::decode(&payload).and_then(due), Receipt::channel());
         let room = self.window.reserve(payload.len() + OVERHEAD).await;
         self.waiting.put((
+            arrival,
             lease::Message { key: Some(exchange), deliver_at_ms, payload, ..Default::default() },
             reply,
             room,
@@ -86,26 +88,28 @@ impl Delays {
         self.topic.create_subscription(&subscription(), Start::Earliest).await
     }
 
-    async fn publisher(&self) -> Result<Publisher, LeaseError> {
+    async fn publisher(&self, arrival: Arrival) -> Result<Publisher, LeaseError> {
         self.create().await?;
         // The topic keeps the messages even if an administrator has deleted the subscription.
-        self.topic.publisher(&self.client, true).await
+        self.topic.publisher_for(arrival, &self.client, true).await
     }
 
     /// Stores the queued messages in order.
     pub(super) async fn store(&self) -> Infallible {
-        let (mut publisher, mut storing) = (None, FuturesUnordered::new());
+        // One for each kind of arrival.
+        let mut publishers: [Option<Result<Publisher, LeaseError>>; 2] = [None, None];
+        let mut storing = FuturesUnordered::new();
         let options = PublishOptions { partition: Some(0), is_local: true, ..PublishOptions::default() };
         loop {
             let batch = tokio::select! {
                 batch = self.waiting.take_all() => batch,
                 Some(()) = storing.next() => continue,
             };
-            let opened = match publisher.take() {
-                Some(open) => Ok(open),
-                None => Box::pin(self.publisher()).await,
-            };
-            for (message, reply, room) in batch {
+            for (arrival, message, reply, room) in batch {
+                let opened = match &mut publishers[arrival as usize] {
+                    Some(opened) => opened,
+                    missing => missing.insert(Box::pin(self.publisher(arrival)).await),
+                };
                 let stored =
                     opened.as_ref().map(|it| it.publish(&[message], options)).map_err(LeaseError::clone);
                 storing.push(async move {
@@ -114,7 +118,7 @@ impl Delays {
                     drop(room);
                 });
             }
-            publisher = opened.ok();
+            publishers.iter_mut().for_each(|slot| drop(slot.take_if(|opened| opened.is_err())));
         }
     }
 

@@ -5,6 +5,7 @@ use super::host::Vhost;
 use super::link::shard_of;
 use crate::format::Message;
 use geminga_broker_core::Session;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::Router as _;
 use geminga_broker_lease::{Delivery, LeaseError};
 use geminga_broker_queue::{QueueError, Receipt};
@@ -84,10 +85,10 @@ async fn send(vhost: &Vhost, Delivery { message: stored, .. }: Delivery) -> Opti
         vhost.metrics.unroutable.increment();
     }
     for queue in targets.queues {
-        copies.push(vhost.handle(&queue).publish(payload.clone()).await);
+        copies.push(vhost.handle(&queue).publish_as(Arrival::Moved, payload.clone()).await);
     }
     for bridge in targets.exchanges {
-        copies.push(vhost.pass(bridge, payload.clone()).await);
+        copies.push(vhost.pass(Arrival::Moved, bridge, payload.clone()).await);
     }
     Some(copies)
 }

@@ -15,6 +15,7 @@ use futures::future::join_all;
 use geminga_broker_catalog::reserved::is_bridged;
 use geminga_broker_core::Core;
 use geminga_broker_core::home::Home;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_dispatch::hashing::murmur3_31;
 use geminga_broker_queue::{
     DeadLetter, DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Receipt, Stats,
@@ -72,11 +73,11 @@ impl Vhost {
     }
 
     /// Queues a message for a delayed exchange, or for the bridge.
-    pub(crate) async fn pass(&self, exchange: String, payload: Bytes) -> Receipt {
+    pub(crate) async fn pass(&self, arrival: Arrival, exchange: String, payload: Bytes) -> Receipt {
         if exchange == BRIDGE {
-            return Box::pin(bridge::to_mqtt(&self.core, &self.namespace, &payload)).await;
+            return Box::pin(bridge::to_mqtt(&self.core, &self.namespace, arrival, &payload)).await;
         }
-        Box::pin(self.delays.add(exchange, payload)).await
+        Box::pin(self.delays.add(arrival, exchange, payload)).await
     }
 
     pub(super) fn warn(&self, reason: &dyn std::fmt::Display, text: &str) {
@@ -219,7 +220,7 @@ impl Vhost {
             };
             for target in targets.queues.into_iter().filter(is_new) {
                 copies.push((
-                    self.handle(&target).publish(payload.clone()).await,
+                    self.handle(&target).publish_as(Arrival::Moved, payload.clone()).await,
                     target.declared.id,
                     target.declared.name.clone(),
                 ));
@@ -227,7 +228,7 @@ impl Vhost {
             for name in targets.exchanges {
                 let id = murmur3_31(name.as_bytes()).into();
                 if !taken_by.contains(&id) {
-                    copies.push((self.pass(name.clone(), payload.clone()).await, id, name));
+                    copies.push((self.pass(Arrival::Moved, name.clone(), payload.clone()).await, id, name));
                 }
             }
             sent.push((

@@ -36,10 +36,10 @@ impl Vhosts {
         }
         let mut copies = Vec::new();
         for queue in targets.queues {
-            copies.push(vhost.handle(&queue).publish(payload.clone()).await);
+            copies.push(vhost.handle(&queue).publish_as(bridged.arrival, payload.clone()).await);
         }
         for exchange in targets.exchanges {
-            copies.push(vhost.pass(exchange, payload.clone()).await);
+            copies.push(vhost.pass(bridged.arrival, exchange, payload.clone()).await);
         }
         Ok(copies)
     }

@@ -125,13 +125,14 @@ impl Vhosts {
         self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
             let _end = this.topology.shared.ended.clone().drop_guard();
             tokio::select! {
-                           () = lifetime.cancelled() => {}
-                           () = this.topology.ended() => {}
-                           _ = this.wake_queues() => {}
-            _ = this.delays.store() => {}
-            _ = due::run(&this) => {}
-                           () = close_when_idle(starting, &users, &open) => return,
-                       }
+                () = lifetime.cancelled() => {}
+                () = this.topology.ended() => {}
+                () = this.topology.run_jobs(this.core.tenant_pool(), this.namespace.tenant()) => {}
+                _ = this.wake_queues() => {}
+                _ = this.delays.store() => {}
+                _ = due::run(&this) => {}
+                () = close_when_idle(starting, &users, &open) => return,
+            }
             open.lock().remove(&this.namespace);
         });
         entry

@@ -7,6 +7,8 @@ use crate::topology::{Request, Topology, plan};
 use geminga_broker_core::rpc::{Channel, Window};
 use geminga_broker_core::{Core, Session};
 use geminga_common::clock::Mono;
+use geminga_common::names::TenantName;
+use geminga_common::tenant_pool::TenantPool;
 use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -25,13 +27,30 @@ impl Replica {
     pub(super) fn new(core: &Arc<Core>, hello: Hello) -> Self {
         let state = State { topology: Topology::new(Vec::new()), lease_until: Mono::ZERO, is_settled: false };
         let (ended, clock) = (core.tasks().token().child_token(), core.clock().clone());
-        let (got_lease, changed, exchanges_changed) = Default::default();
-        let shared =
-            Arc::new(Shared { state: state.into(), got_lease, changed, exchanges_changed, ended, clock });
+        let (got_lease, changed, exchanges_changed, has_job) = Default::default();
+        let shared = Arc::new(Shared {
+            state: state.into(),
+            got_lease,
+            changed,
+            exchanges_changed,
+            has_job,
+            ended,
+            clock,
+        });
         let (session, key) = (Session::internal(core, &hello.namespace), shard_of(&hello.namespace).into());
-        let follower = Follower { hello, shared: shared.clone(), renewing_since: None, has_snapshot: false };
+        let follower = Follower::new(hello, shared.clone());
         let channel = Channel::until(shared.ended.clone(), session, key, follower);
         Self { shared, channel, window: Window::new(REQUESTS_MAX) }
+    }
+
+    /// Runs the follower's jobs. Returns when the broker stops.
+    pub(super) async fn run_jobs(&self, pool: &TenantPool, tenant: &TenantName) {
+        loop {
+            self.shared.has_job.notified().await;
+            let Some((job, stream)) = self.channel.with(|follower, _| follower.take_job()) else { continue };
+            let Ok(update) = pool.run(tenant, job).await else { return };
+            self.channel.with(|follower, requests| follower.resume(requests, update, stream));
+        }
     }
 
     /// The topology, if it has every change that was confirmed before `at`. The lease is renewed on demand, so an idle

@@ -5,7 +5,7 @@ use super::{audited, check_count, cluster_admin, invalid_request};
 use crate::context::Context;
 use crate::refusal::Refusal;
 use geminga_broker_catalog::acls::{Acl, Operation, PatternType, ResourceType};
-use geminga_broker_catalog::{AuthAction, AuthPolicies, Policies};
+use geminga_broker_catalog::{AclSelection, AuthAction, AuthPolicies, NamespaceError, Policies};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Admin;
 use geminga_common::metadata::cluster_level::Level;
@@ -42,9 +42,18 @@ async fn matching(cx: &Context, request: DescribeAclsRequest) -> Result<BTreeSet
         .with_host_filter(request.host_filter)
         .with_operation(request.operation)
         .with_permission_type(request.permission_type);
+    admin.namespaces().acls().refresh(&cx.namespace).await.map_err(NamespaceError::from)?;
     let policies = admin.namespaces().live_policies(&cx.namespace)?;
     let grants = policies.auth_policies.as_acls().into_iter().filter(|it| matches_grant(it, &filter));
-    Ok(policies.acls.all().iter().filter(|it| matches(it, &filter)).cloned().chain(grants).collect())
+    Ok(cx
+        .session
+        .acls(&cx.namespace)
+        .all()
+        .iter()
+        .filter(|it| matches(it, &filter))
+        .cloned()
+        .chain(grants)
+        .collect())
 }
 
 pub(crate) async fn describe_acls(cx: &Context, request: DescribeAclsRequest) -> DescribeAclsResponse {
@@ -69,59 +78,77 @@ pub(crate) async fn describe_acls(cx: &Context, request: DescribeAclsRequest) ->
     response
 }
 
-/// Changes the namespace in one write, and returns a result for each of the request's `count` items. `edit` learns
-/// whether the cluster level allows ACLs. The audit log gets a line for each ACL that was added or removed.
-async fn change<T: Clone + Send>(
+/// A result for each item of a request, and the ACLs that it has added or removed.
+type Outcome<T> = (Vec<Result<T, Refusal>>, BTreeSet<Acl>);
+
+/// Authorizes and runs a change of `count` items. The audit log gets a line for each ACL that was added or removed.
+async fn change<T: Clone, F: Future<Output = Result<Outcome<T>, Refusal>> + Send>(
     cx: &Context,
-    (api, count): (&str, usize),
-    edit: impl Fn(&mut Policies, bool) -> Vec<Result<T, Refusal>> + Sync,
+    api: &str,
+    count: usize,
+    edit: impl FnOnce(Admin) -> F,
 ) -> Vec<Result<T, Refusal>> {
     let admin = match check_count(count, ACLS_MAX).and_then(|()| authorize(cx, Operation::Alter)) {
         Ok(admin) => admin,
         Err(refusal) => return vec![Err(refusal); count],
     };
-    let (mut results, mut changed) = (Vec::new(), BTreeSet::new());
-    let store = async {
-        let stores_acls = match admin.require_level(Level::ACCESS_CONTROL, "ACLs").await {
-            Err(TopicError::Precondition(_)) => false,
-            result => result.map(|()| true)?,
-        };
-        let update = |policies: &mut Policies| {
-            let before = policies.all_acls();
-            results = edit(policies, stores_acls);
-            changed = &before ^ &policies.all_acls();
-            Ok(())
-        };
-        Ok(admin.namespaces().update_policies(&cx.namespace, update).await?)
-    };
     let request = format!("{api} in {}", cx.namespace);
-    let stored = audited(cx, request.clone(), store).await;
-    for mut record in changed.iter().filter_map(|acl| cx.session.audit(format!("Kafka {request}: {acl}"))) {
+    let stored = audited(cx, request.clone(), edit(admin)).await;
+    let changed = stored.iter().flat_map(|(_, changed)| changed);
+    for mut record in changed.filter_map(|acl| cx.session.audit(format!("Kafka {request}: {acl}"))) {
         record.status = Some(Refusal::status(&stored));
         drop(record); // writes it to the audit log
     }
-    stored.map_or_else(|refusal| vec![Err(refusal); count], |()| results)
+    stored.map_or_else(|refusal| vec![Err(refusal); count], |(results, _)| results)
+}
+
+async fn create(
+    admin: Admin,
+    namespace: &NamespaceName,
+    parsed: Vec<Result<Acl, Refusal>>,
+) -> Result<Outcome<()>, Refusal> {
+    match admin.require_level(Level::ACCESS_CONTROL, "ACLs").await {
+        Err(TopicError::Precondition(_)) => return create_grants(admin, namespace, parsed).await,
+        result => result?,
+    }
+    let valid = parsed.iter().flatten().cloned().collect();
+    let added = admin.namespaces().acls().add(namespace, &valid).await.map_err(|error| match error {
+        NamespaceError::Refused(limit) => invalid_request(limit),
+        other => other.into(),
+    })?;
+    Ok((parsed.into_iter().map(|acl| acl.map(drop)).collect(), added.into_iter().collect()))
+}
+
+/// Stores ACLs as grants, below cluster level 7.
+async fn create_grants(
+    admin: Admin,
+    namespace: &NamespaceName,
+    parsed: Vec<Result<Acl, Refusal>>,
+) -> Result<Outcome<()>, Refusal> {
+    let mut outcome = Outcome::default();
+    let update = |policies: &mut Policies| {
+        let grants = &mut policies.auth_policies;
+        let before = BTreeSet::from_iter(grants.as_acls());
+        // All grants come first, because an ACL may be implied by a later one.
+        let are_grants: Vec<_> =
+            parsed.iter().map(|acl| acl.as_ref().is_ok_and(|it| grants.add(namespace, it))).collect();
+        let result = |(acl, is_grant): (Result<Acl, Refusal>, bool)| {
+            let needs_level =
+                || invalid_request("this ACL needs cluster level 7; raise the level after the upgrade");
+            (is_grant || is_implied(grants, namespace, &acl?)).then_some(()).ok_or_else(needs_level)
+        };
+        let added = grants.as_acls().into_iter().filter(|acl| !before.contains(acl));
+        outcome = (parsed.iter().cloned().zip(are_grants).map(result).collect(), added.collect());
+        Ok(())
+    };
+    admin.namespaces().update_policies(namespace, update).await?;
+    Ok(outcome)
 }
 
 pub(crate) async fn create_acls(cx: &Context, request: CreateAclsRequest) -> CreateAclsResponse {
-    let edit = |stored: &mut Policies, stores_acls: bool| {
-        let parsed = || request.creations.iter().map(parse);
-        if stores_acls {
-            return parsed().map(|acl| stored.acls.insert(&acl?).map_err(invalid_request)).collect();
-        }
-        // All grants come first, because an ACL may be implied by a later one.
-        let grants = &mut stored.auth_policies;
-        let are_grants: Vec<_> =
-            parsed().map(|acl| acl.is_ok_and(|it| grants.add(&cx.namespace, &it))).collect();
-        let outcome = |(acl, is_grant): (Result<Acl, Refusal>, bool)| {
-            let needs_level =
-                || invalid_request("this ACL needs cluster level 7; raise the level after the upgrade");
-            (is_grant || is_implied(grants, &cx.namespace, &acl?)).then_some(()).ok_or_else(needs_level)
-        };
-        parsed().zip(are_grants).map(outcome).collect()
-    };
+    let edit = |admin| create(admin, &cx.namespace, request.creations.iter().map(parse).collect());
     let mut response = CreateAclsResponse::default();
-    for outcome in change(cx, ("GrantPermission", request.creations.len()), edit).await {
+    for outcome in change(cx, "GrantPermission", request.creations.len(), edit).await {
         let (code, message) = Refusal::fields(&outcome);
         response.results.push(AclCreationResult::default().with_error_code(code).with_error_message(message));
     }
@@ -150,21 +177,36 @@ fn is_implied(grants: &AuthPolicies, namespace: &NamespaceName, acl: &Acl) -> bo
     }
 }
 
-pub(crate) async fn delete_acls(cx: &Context, request: DeleteAclsRequest) -> DeleteAclsResponse {
-    let edit = |stored: &mut Policies, _| {
-        let delete = |filter: &DeleteAclsFilter| {
-            let grants = stored.auth_policies.remove(|it| matches_grant(it, filter));
-            Ok(stored
-                .acls
-                .remove(|it| matches(it, filter))
-                .into_iter()
-                .chain(grants)
-                .collect::<BTreeSet<_>>())
-        };
-        request.filters.iter().map(delete).collect()
+/// An ACL is reported for the first filter that matches it.
+async fn delete(
+    admin: Admin,
+    namespace: &NamespaceName,
+    filters: &[DeleteAclsFilter],
+) -> Result<Outcome<BTreeSet<Acl>>, Refusal> {
+    // Grants go first, so that no denial ends while a grant that it overrides still exists.
+    let mut removed = Vec::<BTreeSet<Acl>>::new();
+    let update = |policies: &mut Policies| {
+        let remove =
+            |filter| policies.auth_policies.remove(|it| matches_grant(it, filter)).into_iter().collect();
+        removed = filters.iter().map(remove).collect();
+        Ok(())
     };
+    admin.namespaces().update_policies(namespace, update).await?;
+    let first_match = |acl: &Acl| filters.iter().position(|filter| matches(acl, filter));
+    let selection = AclSelection { role: None, filter: &|acl| first_match(acl).is_some() };
+    for acl in admin.namespaces().acls().remove(namespace, selection).await? {
+        if let Some(at) = first_match(&acl) {
+            removed[at].insert(acl);
+        }
+    }
+    let all = removed.iter().flatten().cloned().collect();
+    Ok((removed.into_iter().map(Ok).collect(), all))
+}
+
+pub(crate) async fn delete_acls(cx: &Context, request: DeleteAclsRequest) -> DeleteAclsResponse {
+    let edit = |admin| delete(admin, &cx.namespace, &request.filters);
     let mut response = DeleteAclsResponse::default();
-    for outcome in change(cx, ("RevokePermission", request.filters.len()), edit).await {
+    for outcome in change(cx, "RevokePermission", request.filters.len(), edit).await {
         let mut result = DeleteAclsFilterResult::default();
         (result.error_code, result.error_message) = Refusal::fields(&outcome);
         response

@@ -1,14 +1,14 @@
 //! The stored mirrors. Every broker copies the partitions that it owns, and one broker copies everything else.
 
 use super::copier::Copier;
-use super::link::{Link, Stored, local_topics};
+use super::link::{Link, Record, Stored, local_topics};
 use super::schemas::Registry;
 use super::source::Source;
 use super::{lag, offsets, promotion, topics};
 use crate::catalog::TopicInfo;
 use crate::context::{Ports, Shared};
 use anyhow::Result;
-use futures::future::join3;
+use futures::future::join;
 use geminga_broker_catalog::mirrors::{Mirror, MirrorStatus, Promotion};
 use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
 use geminga_broker_core::mirrors::{MirrorCall, MirrorControl, MirrorError};
@@ -54,14 +54,14 @@ impl Mirrors {
     /// Runs one task for each stored mirror, and replaces it when its record changes.
     async fn supervise(self: &Arc<Self>) {
         let (records, changed) =
-            (RecordCache::<Stored>::new(self.membership.keys.mirror(None)), Arc::new(Notify::new()));
+            (RecordCache::<Record>::new(self.membership.keys.mirror(None)), Arc::new(Notify::new()));
         let (tasks, notify) = (self.shared.core.tasks(), changed.clone());
         let on_change = move || notify.notify_one();
         while let Err(error) = records.start(&self.membership.metadata, tasks, on_change.clone()).await {
             tracing::warn!(%error, "cannot read the mirrors; retrying");
             sleep(OWNERSHIP_INTERVAL).await;
         }
-        let mut running = HashMap::<NamespaceName, (Arc<Stored>, DropGuard)>::new();
+        let mut running = HashMap::<NamespaceName, (Arc<Record>, DropGuard)>::new();
         loop {
             let mut previous = std::mem::take(&mut running);
             for stored in records.collect_under("", |_, it| Some(it.clone())) {
@@ -83,31 +83,45 @@ impl Mirrors {
         }
     }
 
-    async fn run(&self, stored: Arc<Stored>) {
+    async fn run(&self, stored: Arc<Record>) {
         let (namespace, limiter) = (stored.namespace.clone(), LogLimiter::default());
         let report = |error: anyhow::Error| {
             if let Some(suppressed) = limiter.admit(self.shared.core.clock().mono()) {
                 tracing::warn!(%namespace, error = format!("{error:#}"), suppressed, "a mirror cannot copy; retrying");
             }
         };
-        let link = match Link::new(self.shared.clone(), self.ports.clone(), stored) {
-            Ok(link) => link,
-            Err(error) => {
-                return tracing::error!(%namespace, error = format!("{error:#}"), "cannot start a mirror");
+        let copy = async {
+            // The key file is read again when it changes.
+            while let Err(missing) = self.shared.core.catalog().secrets().open(&stored.settings) {
+                report(missing.into());
+                sleep(ROUND_PAUSE).await;
+            }
+            match self.link(&stored) {
+                Ok(link) => {
+                    _ = join(self.copy_records(&link, &report), self.copy_the_rest(&link, &report)).await
+                }
+                Err(error) => {
+                    tracing::error!(%namespace, error = format!("{error:#}"), "cannot start a mirror")
+                }
             }
         };
         let forget_when_void = async {
             loop {
-                if !self.is_current(&link.stored) {
-                    let _deleted_unless_unavailable = self.load(&namespace).await;
+                if !self.is_current(&*stored) {
+                    let _deleted_unless_unavailable = self.read(&namespace).await;
                 }
                 sleep(ROUND_PAUSE).await;
             }
         };
-        join3(self.copy_records(&link, &report), self.copy_the_rest(&link, &report), forget_when_void).await;
+        join(copy, forget_when_void).await;
     }
 
-    fn is_current(&self, stored: &Stored) -> bool {
+    fn link(&self, record: &Record) -> Result<Link> {
+        let settings = self.shared.core.catalog().secrets().open(&record.settings)?;
+        Link::new(self.shared.clone(), self.ports.clone(), Arc::new(record.with_settings(settings)))
+    }
+
+    fn is_current<S>(&self, stored: &Stored<S>) -> bool {
         let catalog = self.shared.core.catalog();
         catalog.policies(&stored.namespace).is_some()
             && catalog.incarnations().of(&stored.namespace) == stored.incarnation
@@ -117,7 +131,7 @@ impl Mirrors {
     async fn owns(&self, link: &Link, names: &[TopicName]) -> Vec<bool> {
         let (leaders, is_current) = (
             self.shared.catalog.topology.leaders(link.namespace(), names).await,
-            self.is_current(&link.stored),
+            self.is_current(&*link.stored),
         );
         leaders
             .iter()
@@ -193,11 +207,15 @@ impl Mirrors {
         }
     }
 
-    /// Reads a mirror from the store. One that has outlived its namespace is deleted.
     async fn load(&self, namespace: &NamespaceName) -> Result<Link, MirrorError> {
+        self.link(&self.read(namespace).await?).map_err(refused)
+    }
+
+    /// Reads a mirror from the store. One that has outlived its namespace is deleted.
+    async fn read(&self, namespace: &NamespaceName) -> Result<Record, MirrorError> {
         let (store, key) = (&self.membership.metadata, self.membership.keys.mirror(Some(namespace)));
         let record = store.get(&key).await.map_err(unavailable)?.ok_or(MirrorError::NotFound)?;
-        let stored: Stored = decode(&record.value).map_err(unavailable)?;
+        let stored: Record = decode(&record.value).map_err(unavailable)?;
         let exists = match self.shared.catalog.topology.refresh_namespace(namespace).await {
             Err(NamespaceError::NamespaceNotFound(_)) => false,
             refreshed => refreshed.map(|()| self.is_current(&stored)).map_err(unavailable)?,
@@ -207,14 +225,14 @@ impl Mirrors {
             store.txn(Txn { compares, ops: vec![Op::delete(&key)] }).await.map_err(unavailable)?;
             return Err(MirrorError::NotFound);
         }
-        Link::new(self.shared.clone(), self.ports.clone(), Arc::new(stored)).map_err(refused)
+        Ok(stored)
     }
 
     /// Does nothing if the mirror has been stopped.
     async fn add_promoted(&self, namespace: &NamespaceName, names: &[String]) -> Result<(), MirrorError> {
         let (store, key) = (&self.membership.metadata, self.membership.keys.mirror(Some(namespace)));
         while let Some(record) = store.get(&key).await.map_err(unavailable)?.filter(|_| !names.is_empty()) {
-            let mut stored: Stored = decode(&record.value).map_err(unavailable)?;
+            let mut stored: Record = decode(&record.value).map_err(unavailable)?;
             stored.promoted.extend(names.iter().cloned());
             let compares = vec![Compare::ModRevision(key.clone(), record.mod_revision)];
             if let TxnOutcome::Committed(_) = store
@@ -255,9 +273,9 @@ impl MirrorControl for Mirrors {
     ) -> MirrorCall<'a, ()> {
         Box::pin(async move {
             let incarnation = self.shared.core.catalog().incarnations().of(namespace);
-            let promoted = match self.load(namespace).await {
+            let promoted = match self.read(namespace).await {
                 Err(error @ MirrorError::Unavailable(_)) => return Err(error),
-                earlier => earlier.map(|it| it.stored.promoted.clone()).unwrap_or_default(),
+                earlier => earlier.map(|it| it.promoted).unwrap_or_default(),
             };
             let stored =
                 Arc::new(Stored { namespace: namespace.clone(), incarnation, creator, settings, promoted });
@@ -269,7 +287,13 @@ impl MirrorControl for Mirrors {
                 Source::connect(&link).await?.topics(Some(Vec::new())).await
             };
             check.await.map_err(refused)?;
-            self.write(Op::put(self.membership.keys.mirror(Some(namespace)), encode(&*stored))).await
+            let settings =
+                self.shared.core.catalog().secrets().protect(&stored.settings).await.map_err(unavailable)?;
+            self.write(Op::put(
+                self.membership.keys.mirror(Some(namespace)),
+                encode(&stored.with_settings(settings)),
+            ))
+            .await
         })
     }
 

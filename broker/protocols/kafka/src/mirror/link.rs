@@ -5,6 +5,7 @@ use crate::context::{Ports, Shared};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use geminga_broker_auth::{Permission, Resource};
 use geminga_broker_catalog::ScramMechanism;
+use geminga_broker_catalog::Secret;
 use geminga_broker_catalog::mirrors::{Mirror, MirrorTls, TopicMirror};
 use geminga_broker_core::session::{Admin, Caller};
 use geminga_broker_core::topology::Endpoint;
@@ -17,16 +18,31 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The record `mirror/{tenant}/{ns}`, in the versioned JSON format.
+pub(super) type Record = Stored<Secret<Mirror>>;
+
+/// A mirror, with its settings decrypted or as they are stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stored {
+pub(super) struct Stored<S = Mirror> {
     pub(super) namespace: NamespaceName,
     /// The record is void once the namespace has another.
     pub(super) incarnation: u64,
     pub(super) creator: Caller,
-    pub(super) settings: Mirror,
+    pub(super) settings: S,
     /// The topics that it has promoted, which it does not create again.
     #[serde(default)]
     pub(super) promoted: BTreeSet<String>,
+}
+
+impl<S> Stored<S> {
+    pub(super) fn with_settings<T>(&self, settings: T) -> Stored<T> {
+        Stored {
+            namespace: self.namespace.clone(),
+            incarnation: self.incarnation,
+            creator: self.creator.clone(),
+            settings,
+            promoted: self.promoted.clone(),
+        }
+    }
 }
 
 pub(super) struct Link {

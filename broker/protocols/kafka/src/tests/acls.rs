@@ -124,5 +124,5 @@ async fn below_the_cluster_level_only_acls_that_match_a_grant_are_stored() {
     assert_eq!(create(cx, unsupported).await, [InvalidRequest.code(); 3]);
     assert_eq!(create(cx, vec![describe(), read_topic()]).await, [0; 2]);
     assert_eq!(access(cx, "new").await, [true, false, true]);
-    assert!(cx.shared.core.catalog().policies(&cx.namespace).unwrap().acls.is_empty());
+    assert!(cx.session.acls(&cx.namespace).is_empty());
 }

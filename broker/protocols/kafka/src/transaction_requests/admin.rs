@@ -73,8 +73,7 @@ pub(crate) async fn list(cx: &Context, request: ListTransactionsRequest) -> List
     let known: Vec<_> = (0..).map_while(|number| State::try_from(number).ok()).map(name_of).collect();
     response.unknown_state_filters = states.iter().filter(|it| !known.contains(it)).cloned().collect();
     let may = |permission| cx.session.allows(permission, &cx.namespace_resource());
-    let policies = cx.shared.core.catalog().policies(&cx.namespace);
-    let has_acls = policies.is_some_and(|it| !it.acls.of(ResourceType::TransactionalId).is_empty());
+    let has_acls = !cx.session.acls(&cx.namespace).of(ResourceType::TransactionalId).is_empty();
     // Other clients must not make the broker load the namespace's coordinators.
     if !has_acls && !may(Permission::Namespace(NamespaceOperation::ProduceAny)) {
         return response;

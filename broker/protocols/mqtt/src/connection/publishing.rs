@@ -6,12 +6,14 @@
 
 use super::confirms::{self, Confirm, Confirms, Publish};
 use super::context::Context;
-use crate::log::{Once, Settings};
+use crate::log::{Once, Settings, topic_of};
 use crate::message::{Ends, Message};
 use crate::names::{DELAYED_PREFIX, is_broker_only, split_delay};
 use crate::reason::Reason;
 use crate::shard::{Publishing, Write};
 use crate::state::Will;
+use geminga_broker_core::session::QueueRate;
+use geminga_common::clock::Mono;
 
 /// A delayed message must fit into a row.
 const DELAYED_BYTES_MAX: usize = 512 << 10;
@@ -31,7 +33,8 @@ pub(super) fn check(cx: &Context, permission: &Publishing, message: &Message) ->
         if let Some(delay) = delay_of(settings, name) {
             name = delay?.1;
             let size_max = DELAYED_BYTES_MAX.min(cx.shard.deps.core.config().max_message());
-            Reason::QuotaExceeded.unless(message.size() <= size_max && !cx.shard.shard.is_full())?;
+            let has_room = !cx.shard.shard.is_full() && !cx.shard.shard.is_at_storage_quota();
+            Reason::QuotaExceeded.unless(message.size() <= size_max && has_room)?;
         }
     }
     permission.check(name)?;
@@ -53,9 +56,23 @@ fn delay(cx: &Context, (secs, name): (u32, &str), message: &Message, once: Optio
 pub(super) struct Order {
     partition: Option<u32>,
     after: Ends,
+    /// The publish rates, for delayed messages, and the time before which the next one must not be stored.
+    delay_rate: Option<Box<(QueueRate, Mono)>>,
 }
 
 impl Order {
+    /// Applies the publish rates to a message that does not pass the topic yet.
+    async fn wait_for_rates(&mut self, cx: &Context, message: &Message) {
+        let core = &cx.shard.deps.core;
+        let new = || Box::new((QueueRate::publish(core, &topic_of(cx.shard.namespace())), Mono::ZERO));
+        let (rate, not_before) = &mut **self.delay_rate.get_or_insert_with(new);
+        let wait = not_before.saturating_sub(core.clock().mono());
+        if !wait.is_zero() {
+            tokio::time::sleep(wait).await;
+        }
+        *not_before = rate.charge(message.size(), core.clock().mono());
+    }
+
     /// Queues a message that has passed [`check`].
     pub(super) async fn queue(
         &mut self,
@@ -65,6 +82,8 @@ impl Order {
         once: Option<Once>,
     ) -> Result<Confirm, Reason> {
         if let Some(parts) = delay_of(settings, &message.topic) {
+            Box::pin(self.wait_for_rates(cx, &message)).await;
+            cx.check_attached()?;
             return Ok(Confirm::Delaying(publish, delay(cx, parts?, &message, once)));
         }
         if settings.is_ordered {

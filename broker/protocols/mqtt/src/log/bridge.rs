@@ -31,9 +31,10 @@ impl Inlet for MessageLogs {
     /// A namespace without a log has no subscribers.
     fn publish<'a>(&'a self, namespace: &'a NamespaceName, message: Bridged) -> BoxFuture<'a, Queued> {
         Box::pin(async move {
+            let arrival = message.arrival;
             let receipt =
                 match (self.existing(namespace).await, from_bridged(message, self.core.clock().wall_ms())) {
-                    (Ok(Some(log)), Some(message)) => Some(log.append_bridged(&message).await),
+                    (Ok(Some(log)), Some(message)) => Some(log.append_bridged(&message, arrival).await),
                     _ => None,
                 };
             Queued(Box::pin(async {

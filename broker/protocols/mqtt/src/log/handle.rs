@@ -16,6 +16,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::Policies;
 use geminga_broker_core::Core;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::state_table::Shard;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
@@ -137,12 +138,22 @@ impl Log {
     /// queued. Each call stores its message once; all calls with the same `once` together store one.
     /// If the publisher's `shard` ends first, the message may or may not be stored.
     pub(crate) async fn append(&self, shard: &Arc<Shard>, message: &Message, once: Option<Once>) -> Receipt {
-        self.try_append(Some(shard), message, once).await.unwrap_or_else(Receipt::failed)
+        self.try_append(Some(shard), message, once, Arrival::New).await.unwrap_or_else(Receipt::failed)
+    }
+
+    /// Like [`Self::append`], for a delayed message that is due.
+    pub(crate) async fn append_due(
+        &self,
+        shard: &Arc<Shard>,
+        message: &Message,
+        once: Option<Once>,
+    ) -> Receipt {
+        self.try_append(Some(shard), message, once, Arrival::Moved).await.unwrap_or_else(Receipt::failed)
     }
 
     /// Like [`Self::append`], for a message from AMQP or from an administrator.
-    pub(super) async fn append_bridged(&self, message: &Message) -> Receipt {
-        self.try_append(None, message, None).await.unwrap_or_else(Receipt::failed)
+    pub(super) async fn append_bridged(&self, message: &Message, arrival: Arrival) -> Receipt {
+        self.try_append(None, message, None, arrival).await.unwrap_or_else(Receipt::failed)
     }
 
     async fn try_append(
@@ -150,6 +161,7 @@ impl Log {
         shard: Option<&Arc<Shard>>,
         message: &Message,
         once: Option<Once>,
+        arrival: Arrival,
     ) -> Result<Receipt, LogError> {
         let is_copied = |rule: &&Rule| matches(&rule.filter, &message.topic);
         let (targets, is_bridged): (Vec<_>, _) = {
@@ -164,16 +176,16 @@ impl Log {
             copies.push(Box::pin(self.reserve_copy(target, message)).await?);
         }
         let original =
-            self.topic.writer(message).reserve(EntryBuilder::of(message)).await.append(shard, once);
+            self.topic.writer(message).reserve(EntryBuilder::of(message)).await.append(shard, once, arrival);
         let stored = |copy: Reserved| {
-            copy.append(shard, once).map(|it| it.unwrap_or(Err(LogError::Unavailable))).boxed()
+            copy.append(shard, once, arrival).map(|it| it.unwrap_or(Err(LogError::Unavailable))).boxed()
         };
         let mut copies: Vec<_> = copies.into_iter().map(stored).collect();
         if is_bridged && shard.is_some() && !message.is_system {
             let passed = self.local.core().bridge().publish(
                 Kind::Amqp,
                 self.topic.name.namespace(),
-                message.to_bridged(),
+                message.to_bridged(arrival),
             );
             copies.push(Box::pin(passed).await.err_into().boxed());
         }

@@ -8,6 +8,7 @@ use crate::names::{is_valid_filter, is_valid_name, literal_prefix, matches};
 use futures::future::{BoxFuture, try_join_all};
 use geminga_broker_catalog::inventory::{Preview, RetainedMessage};
 use geminga_broker_core::inventory::{Page, Source};
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
@@ -103,7 +104,7 @@ impl Source<RetainedMessage> for MessageLogs {
             let Message { topic, is_system, .. } = stored.message.clone();
             let time_ms = self.core.clock().wall_ms();
             let empty = Message { topic, qos: 1, retain: true, time_ms, is_system, ..Message::default() };
-            log.append_bridged(&empty).await.await.map(|()| true)
+            log.append_bridged(&empty, Arrival::Moved).await.await.map(|()| true)
         })
     }
 }

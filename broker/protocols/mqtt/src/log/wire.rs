@@ -19,6 +19,9 @@ pub(super) struct Appends(pub(super) PartitionId);
 /// An entry with its number, the shard of the publisher's session, and the epoch of that shard's owner.
 pub(super) type Append = WithBody<(u64, (u32, u64))>;
 
+/// From cluster level 8 on, this bit in the epoch of an [`Append`] marks a message that the storage quota does not refuse.
+pub(super) const MOVED: u64 = 1 << 63;
+
 impl Opening for Appends {
     const KIND: Kind = Kind::MqttAppends;
     type Command = Append;

@@ -6,12 +6,14 @@
 
 use super::route::Route;
 use super::types::{Answer, Outcome};
-use super::wire::{Append, Appends};
+use super::wire::{Append, Appends, MOVED};
 use crate::format::{EntryBuilder, Once};
 use bytes::Bytes;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::{Channel, Client, Requests, Room, RouteError, Window, WithBody};
 use geminga_broker_core::state_table::Shard;
 use geminga_broker_core::{Session, TopicError};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::rng::Rng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -28,6 +30,7 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 struct Pending {
     /// `None` for a message of another protocol.
     shard: Option<Arc<Shard>>,
+    arrival: Arrival,
     entry: Bytes,
     reply: oneshot::Sender<Outcome>,
     _room: Room,
@@ -47,8 +50,11 @@ impl Client for Link {
     }
 
     fn command(&mut self, number: u64, it: &mut Pending) -> Result<Append, TopicError> {
-        let shard = it.shard.as_ref().map_or((u32::MAX, 0), |it| (it.id().index, it.epoch()));
-        Ok(WithBody((number, shard), it.entry.clone()))
+        let (shard, mut epoch) = it.shard.as_ref().map_or((u32::MAX, 0), |it| (it.id().index, it.epoch()));
+        if it.arrival == Arrival::Moved && self.0.core.has_level(Level::TENANT_ISOLATION) {
+            epoch |= MOVED;
+        }
+        Ok(WithBody((number, (shard, epoch)), it.entry.clone()))
     }
 
     fn receive(
@@ -94,13 +100,22 @@ pub(super) struct Reserved {
 }
 
 impl Reserved {
-    pub(super) fn append(self, shard: Option<&Arc<Shard>>, once: Option<Once>) -> oneshot::Receiver<Outcome> {
+    pub(super) fn append(
+        self,
+        shard: Option<&Arc<Shard>>,
+        once: Option<Once>,
+        arrival: Arrival,
+    ) -> oneshot::Receiver<Outcome> {
         let (Self { writer, entry, room }, (reply, outcome)) = (self, oneshot::channel());
         writer.channel.with(|link, appends| {
             let sequence = appends.next_id();
             let settled = appends.iter().next().map_or(sequence, |(oldest, _)| oldest);
             let entry = entry.seal(once.or(Some(Once { producer: writer.producer, sequence, settled })));
-            appends.insert(link, sequence, Pending { shard: shard.cloned(), entry, reply, _room: room });
+            appends.insert(
+                link,
+                sequence,
+                Pending { shard: shard.cloned(), arrival, entry, reply, _room: room },
+            );
         });
         outcome
     }

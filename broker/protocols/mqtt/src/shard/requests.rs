@@ -3,13 +3,13 @@
 use super::coordinator::Coordinator;
 use super::statistics::{STATISTICS_INTERVAL, Statistics};
 use crate::log::topic_of;
-use crate::state::{Member, ShardState};
+use crate::state::{Member, ShardState, WITH_MESSAGES};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use geminga_broker_catalog::inventory::MqttSession;
 use geminga_broker_core::TopicError;
 use geminga_broker_core::inventory::{Page, Source};
-use geminga_broker_core::state_table::{self, Idle, StateTable};
+use geminga_broker_core::state_table::{self, Charged, Idle, StateTable};
 use geminga_broker_core::table::{ShardId, Table};
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::de::DeserializeOwned;
@@ -90,6 +90,8 @@ async fn apply_floors(shard: &Coordinator, page: &Page) -> Option<()> {
 
 impl state_table::Coordinator for Coordinator {
     type Summary = usize;
+
+    const CHARGED: Option<Charged> = Some(Charged::Messages(WITH_MESSAGES));
 
     fn idle(&self) -> Option<Idle<usize>> {
         super::idle::check(self)

@@ -97,7 +97,10 @@ async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
     shard.adopt(&log);
     let message = Message { time_ms: deps.now_ms(), after: log.confirmed(), ..message };
     Reason::Refused.unless(shard.with(|state| state.wills.is_wanted(will)))?;
-    let receipt =
-        log.append(&shard.shard, &message, Some(Once { producer: will.id, sequence: 0, settled: 0 })).await;
+    let once = Some(Once { producer: will.id, sequence: 0, settled: 0 });
+    let receipt = match will.sequence {
+        Some(_) => log.append_due(&shard.shard, &message, once).await,
+        None => log.append(&shard.shard, &message, once).await,
+    };
     receipt.await.map_err(|error| deps.report(namespace, error))
 }

@@ -33,7 +33,7 @@ mod wills;
 
 pub(crate) use backlog::{Fetched, Position, Wanted};
 pub(crate) use inbound::Admission;
-pub(crate) use rows::{Flight, Member, Subscription, Will};
+pub(crate) use rows::{Flight, Member, Subscription, WITH_MESSAGES, Will};
 pub(crate) use session::{Need, Session, Signal};
 pub(crate) use sessions::Handle;
 pub(crate) use shard::{Client, ShardState};

@@ -32,6 +32,8 @@ pub(super) const GROUP_BACKLOG: u8 = b'g';
 pub(super) const WILL: u8 = b'W';
 pub(super) const PARKED: u8 = b'M';
 pub(super) const PROGRESS: u8 = b'P';
+/// The kinds of rows that hold a message.
+pub(crate) const WITH_MESSAGES: &[u8] = &[WILL, PARKED];
 
 /// Changes that must be written in this order.
 #[derive(Default)]

@@ -16,6 +16,7 @@ use crate::wire::{
 use crate::{filter, message, names};
 use bytes::Bytes;
 use futures::future::join_all;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_lease::{Delivery, Poll, Receipt};
 use geminga_common::checksum::crc32c;
 use std::time::Duration;
@@ -144,7 +145,7 @@ async fn dead_letter(
         (client.topic(Some(&names::dead_letters(&topic.resource, &group.name)))?, delivery.receipt);
     let failures = receipt.attempt.min(group.settings.max_attempts);
     let letter = message::dead_letter(message::identified(delivery), topic.name.local(), failures);
-    target.publish(&[letter]).await.inspect_err(|error| {
+    target.publish(Arrival::Moved, &[letter]).await.inspect_err(|error| {
         if let Some(suppressed) = client.deps.dead_letter_log.admit(client.deps.core.clock().mono()) {
             tracing::warn!(topic = %target.name, error = error.message, suppressed, "cannot store a RocketMQ dead letter; it stays in its group");
         }

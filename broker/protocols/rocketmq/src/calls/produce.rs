@@ -15,6 +15,7 @@ use crate::wire::{
 };
 use bytes::Bytes;
 use geminga_broker_auth::Resource;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_lease as lease;
 use geminga_common::checksum::crc32c;
 use geminga_common::metadata::cluster_level::Level;
@@ -49,11 +50,12 @@ pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes
     {
         let (message, partitions) = (to_stored(messages.remove(0)), topic.publisher().await?.partitions()?);
         let partition = crc32c(entries[0].message_id.as_bytes()) % partitions;
-        let (index, handle) = Box::pin(append_when_due(client, &topic, partition, message)).await?;
+        let (index, handle) =
+            Box::pin(append_when_due(client, &topic, partition, Arrival::New, message)).await?;
         (entries[0].offset, entries[0].recall_handle) = (index as i64, handle);
     } else {
         let stored: Vec<_> = messages.into_iter().map(to_stored).collect();
-        let published = topic.publish(&stored).await?;
+        let published = topic.publish(Arrival::New, &stored).await?;
         entries.iter_mut().zip(published.index..).for_each(|(entry, index)| entry.offset = index as i64);
         if let Some((position, due_ms)) = published.position.zip(stored[0].deliver_at_ms) {
             let recall = Recall {
@@ -74,6 +76,7 @@ pub(crate) async fn append_when_due(
     client: &Client,
     topic: &OpenTopic,
     partition: u32,
+    arrival: Arrival,
     mut message: lease::Message,
 ) -> Result<(u64, String), Status> {
     set_property(&mut message, REAL_TOPIC, topic.name.local());
@@ -81,7 +84,7 @@ pub(crate) async fn append_when_due(
     let (message_id, due_ms) =
         (&property(&message, ID).unwrap_or_default().to_owned(), message.deliver_at_ms.unwrap_or(0));
     let target = Target { topic: topic.name.clone(), partition };
-    let stored = client.deps.timers.store(&topic.timer_writer, &target, message).await?;
+    let stored = client.deps.timers.store(&topic.timer_writer, arrival, &target, message).await?;
     let recall =
         |position| Recall { partition: partition | Recall::IN_TIMER_TOPIC, position, due_ms, message_id };
     Ok((stored.index, stored.position.map(|it| recall(it).handle(topic.name.as_str())).unwrap_or_default()))

@@ -9,6 +9,7 @@ use crate::wire::{
 };
 use bytes::Bytes;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_lease::{self as lease, LeaseError, PublishOptions};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::rng::Rng;
@@ -107,7 +108,7 @@ pub(crate) async fn commit(
         let request = Request { sequence, ..Request::new(operation, topic.name.local(), id) };
         client.deps.half_messages.call(topic.name.namespace(), request)
     };
-    let publisher = topic.publisher().await?;
+    let publisher = topic.publisher_for(Arrival::Moved).await?;
     let partition = id as u32 % publisher.partitions()?;
     let decided = call(Operation::Commit, Sequence::first(partition, Rng::from_system().next_u64())).await?;
     let Some(mut sequence) = decided.sequence else { return Ok(()) };

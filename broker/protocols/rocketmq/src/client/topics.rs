@@ -6,6 +6,7 @@ use crate::settings::{GroupSettings, TopicSettings};
 use crate::timers::TimerWriter;
 use crate::wire::{Resource, Status};
 use geminga_broker_core::Session;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::topic::Client;
 use geminga_broker_lease::{
     LeaseError, Message, PublishOptions, Published, Publisher, Reader, Start, SubscribeOptions, Subscription,
@@ -55,6 +56,8 @@ pub(crate) struct OpenTopic {
     /// The session of a Remoting client.
     remoting: Option<Session>,
     publisher: OnceCell<Publisher>,
+    /// For dead letters and committed messages.
+    mover: OnceCell<Publisher>,
     pub(crate) bursts: Bursts,
     pub(crate) timer_writer: TimerWriter,
     /// Most recently opened first.
@@ -82,6 +85,7 @@ impl OpenTopic {
             connection,
             remoting,
             publisher,
+            mover: OnceCell::new(),
             bursts,
             timer_writer,
             readers,
@@ -122,12 +126,17 @@ impl OpenTopic {
     }
 
     pub(crate) async fn publisher(&self) -> Result<&Publisher, LeaseError> {
+        self.publisher_for(Arrival::New).await
+    }
+
+    pub(crate) async fn publisher_for(&self, arrival: Arrival) -> Result<&Publisher, LeaseError> {
         let open = || {
             // Broadcasting consumers create no subscription, so the messages could wait for the first one forever.
             let keeps_unclaimed = self.remoting.as_ref().is_none_or(|it| !it.keeps_entries(&self.name));
-            Box::pin(self.handle.publisher(&self.connection, keeps_unclaimed))
+            Box::pin(self.handle.publisher_for(arrival, &self.connection, keeps_unclaimed))
         };
-        self.publisher.get_or_try_init(open).await
+        let slot = if arrival == Arrival::New { &self.publisher } else { &self.mover };
+        slot.get_or_try_init(open).await
     }
 
     pub(crate) fn has_publisher(&self) -> bool {
@@ -154,8 +163,8 @@ impl OpenTopic {
         Ok(readers[0].clone())
     }
 
-    pub(crate) async fn publish(&self, messages: &[Message]) -> Result<Published, Status> {
-        let published = self.publisher().await?.publish(messages, PublishOptions::default());
+    pub(crate) async fn publish(&self, arrival: Arrival, messages: &[Message]) -> Result<Published, Status> {
+        let published = self.publisher_for(arrival).await?.publish(messages, PublishOptions::default());
         published.await.map_err(|error| self.failed(error))
     }
 

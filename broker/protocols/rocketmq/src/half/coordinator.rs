@@ -12,6 +12,7 @@ use crate::wire::{Code, Status};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::reserved::ROCKETMQ_SUBSCRIPTION;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::session::{Appender, SharedLog};
 use geminga_broker_core::table::Rows;
 use geminga_broker_core::topic::{
@@ -140,7 +141,7 @@ impl Coordinator {
         let mut slot = self.appender.lock().await;
         let appender = match &mut *slot {
             Some(appender) if !appender.is_closed() => appender,
-            closed => closed.insert(self.log.appender().await?),
+            closed => closed.insert(self.log.appender(Arrival::New).await?),
         };
         appender.append(batch, insert).await;
         drop(slot);

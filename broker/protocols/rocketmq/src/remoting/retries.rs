@@ -15,6 +15,7 @@ use crate::names;
 use crate::timers::Target;
 use futures::future::try_join_all;
 use geminga_broker_auth::TopicOperation;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_lease::{Delivery, Fetch, Message};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -71,7 +72,7 @@ pub(super) async fn send_back(cx: &Context, caller: &Caller, request: &Command) 
         message.properties.retain(|(name, _)| name != TYPE);
     }
     if level < 0 || reconsumed >= fields.optional("maxReconsumeTimes")?.unwrap_or(RECONSUMED_MAX) {
-        dead_letter_topic(caller, group, &mut message, 0).await?.publish(&[message]).await?;
+        dead_letter_topic(caller, group, &mut message, 0).await?.publish(Arrival::Moved, &[message]).await?;
         return Ok(Command::default());
     }
     let topic = topic_of(caller, RETRY_PREFIX, group, TopicOperation::Produce).await?;
@@ -80,7 +81,7 @@ pub(super) async fn send_back(cx: &Context, caller: &Caller, request: &Command) 
     message.properties.retain(|(name, _)| !name.starts_with("rocketmq.system.TIMER_DEL"));
     set_property(&mut message, DELAY_LEVEL, level);
     set_property(&mut message, REAL_QUEUE, 0);
-    append_when_due(&caller.client, &topic, 0, message).await?;
+    append_when_due(&caller.client, &topic, 0, Arrival::Moved, message).await?;
     Ok(Command::default())
 }
 
@@ -126,7 +127,7 @@ pub(super) async fn defer(
     let copies = early.into_iter().map(identified).map(|mut message| {
         set_property(&mut message, &stored_name("RETRY_TOPIC"), &source.resource.name);
         set_property(&mut message, REAL_TOPIC, topic.name.local());
-        caller.client.deps.timers.store(&topic.timer_writer, &target, message)
+        caller.client.deps.timers.store(&topic.timer_writer, Arrival::Moved, &target, message)
     });
     Ok(try_join_all(copies).await.map(drop)?)
 }

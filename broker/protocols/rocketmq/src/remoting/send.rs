@@ -13,6 +13,7 @@ use crate::client::OpenTopic;
 use crate::message::{ID, is_timed, property, set_property};
 use crate::metrics::Counter;
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_lease::Message;
 use geminga_common::rng::Rng;
 use std::fmt::{self, Display};
@@ -214,7 +215,8 @@ async fn store(caller: &Caller, topic: &OpenTopic, queue: u32, mut messages: Vec
     let mut message = messages.remove(0);
     set_property(&mut message, REAL_QUEUE, queue);
     let id = property(&message, ID).filter(|_| is_timed(&message)).map(str::to_owned);
-    let (index, handle) = Box::pin(append_when_due(&caller.client, topic, queue, message)).await?;
+    let (index, handle) =
+        Box::pin(append_when_due(&caller.client, topic, queue, Arrival::New, message)).await?;
     // Clients parse the first five words.
     let wrap = |id| {
         BASE64_URL_SAFE.encode(format!("v1 {} {BROKER_NAME} {due_ms} {id} {handle}", topic.resource.name))

@@ -5,6 +5,7 @@ use crate::message::is_timed;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_core::Session;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::topic::Client;
 use geminga_broker_lease::{
     Delivery, LeaseError, Leases, Message, PublishOptions, Publisher, Start, SubscribeOptions, Topic,
@@ -83,7 +84,9 @@ impl Mover<'_> {
         if !publishers.contains_key(&topic) {
             let handle = self.leases.topic(self.session, &topic);
             handle.partitions(false).await?;
-            let publisher = handle.publisher(self.client, !self.session.keeps_entries(&topic)).await?;
+            let publisher = handle
+                .publisher_for(Arrival::Moved, self.client, !self.session.keeps_entries(&topic))
+                .await?;
             publishers.insert(topic.clone(), publisher);
         }
         message.deliver_at_ms = message.deliver_at_ms.filter(|_| is_timed(&message));

@@ -6,6 +6,7 @@ use crate::message;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use geminga_broker_catalog::Retention;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::{Key, Kind, Opening, Router as _, retry};
 use geminga_broker_core::topic::Client;
 use geminga_broker_core::{Core, Session, TopicError};
@@ -41,9 +42,9 @@ impl Opening for Wake {
     type Notice = ();
 }
 
-/// A client's publisher to a timer topic, and when it last woke the mover.
+/// A client's publisher to a timer topic, and when it last woke the mover, for each kind of [`Arrival`].
 #[derive(Default)]
-pub(crate) struct TimerWriter(tokio::sync::Mutex<Option<(Publisher, Instant)>>);
+pub(crate) struct TimerWriter([tokio::sync::Mutex<Option<(Publisher, Instant)>>; 2]);
 
 pub(crate) struct Timers {
     core: Arc<Core>,
@@ -95,10 +96,12 @@ impl Timers {
     pub(crate) async fn store(
         &self,
         writer: &TimerWriter,
+        arrival: Arrival,
         target: &Target,
         mut message: Message,
     ) -> Result<Published, LeaseError> {
-        let (namespace, mut slot) = (target.topic.namespace(), writer.0.lock().await);
+        let namespace = target.topic.namespace();
+        let mut slot = writer.0[arrival as usize].lock().await;
         let publisher = match &mut *slot {
             Some((publisher, woken_at)) if woken_at.elapsed() < WAKE_INTERVAL => publisher,
             slot => {
@@ -112,7 +115,9 @@ impl Timers {
                 let publisher = match slot.take() {
                     Some((open, _)) => open,
                     // The topic keeps the messages even if an administrator has deleted the subscription.
-                    None => Box::pin(self.topic(namespace).publisher(&self.client, true)).await?,
+                    None => {
+                        Box::pin(self.topic(namespace).publisher_for(arrival, &self.client, true)).await?
+                    }
                 };
                 &mut slot.insert((publisher, now)).0
             }

@@ -10,9 +10,10 @@ use super::state::Admission;
 use crate::format::Summary;
 use crate::log::layout::PartitionId;
 use crate::log::types::{Answer, LogError, Outcome};
-use crate::log::wire::Append;
+use crate::log::wire::{Append, MOVED};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::idle::Held;
+use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::rpc::WithBody;
 use geminga_broker_core::session::Appender;
 use geminga_broker_core::topic::{Appended, BatchRefusal, NewBatch};
@@ -43,6 +44,8 @@ pub(in crate::log) struct Intake {
     id: PartitionId,
     partition: Option<Held<Partition>>,
     appender: Option<Appender>,
+    /// Takes the moved messages while the storage quota refuses `appender`.
+    mover: Option<Appender>,
     answers: Arc<Answers>,
 }
 
@@ -56,7 +59,7 @@ impl Intake {
     ) -> (Self, CancellationToken) {
         let failed = CancellationToken::new();
         let answers = Arc::new(Answers { send: Box::new(answer), failed: failed.clone() });
-        (Self { partitions, id, partition: None, appender: None, answers }, failed)
+        (Self { partitions, id, partition: None, appender: None, mover: None, answers }, failed)
     }
 
     /// Waits for the publish rates and the budget, but not for storage.
@@ -69,7 +72,9 @@ impl Intake {
         }
     }
 
-    async fn try_append(&mut self, WithBody((number, shard), entry): Append) -> Outcome {
+    async fn try_append(&mut self, WithBody((number, (shard, epoch)), entry): Append) -> Outcome {
+        let arrival = if epoch & MOVED == 0 { Arrival::New } else { Arrival::Moved };
+        let shard = (shard, epoch & !MOVED);
         let summary = Summary::of(&entry).ok_or_else(|| LogError::Refused("malformed entry".to_owned()))?;
         let partition = match &self.partition {
             Some(partition) => Arc::clone(partition),
@@ -82,7 +87,7 @@ impl Intake {
         }
         let size = if needs_unsplit_row { row_size(&entry) } else { entry.len() };
         // A duplicate is confirmed even if the topic now refuses new messages.
-        let (answers, appender) = (self.answers.clone(), self.prepare(&partition, size).await);
+        let (answers, appender) = (self.answers.clone(), self.prepare(&partition, size, arrival).await);
         loop {
             let settled = partition.settled.notified();
             let admission = partition.state.lock().admit(shard, &summary, &entry, appender.as_ref().err())?;
@@ -120,14 +125,25 @@ impl Intake {
     }
 
     /// Returns the producer once it may append an entry of this size.
-    async fn prepare(&mut self, partition: &Partition, size: usize) -> Result<&Appender, LogError> {
+    async fn prepare(
+        &mut self,
+        partition: &Partition,
+        size: usize,
+        arrival: Arrival,
+    ) -> Result<&Appender, LogError> {
         let core = self.partitions.core();
         if size > core.config().max_message() + ENVELOPE_BYTES || core.size_limits().refusal(size).is_some() {
             return Err(LogError::TooLarge);
         }
         let appender = match &mut self.appender {
             Some(appender) => appender,
-            missing => missing.insert(Box::pin(partition.log.appender()).await?),
+            missing => match Box::pin(partition.log.appender(Arrival::New)).await {
+                Err(TopicError::TenantLimit(_)) if arrival == Arrival::Moved => match &mut self.mover {
+                    Some(mover) => mover,
+                    missing => missing.insert(Box::pin(partition.log.appender(arrival)).await?),
+                },
+                opened => missing.insert(opened?),
+            },
         };
         Ok(appender)
     }

@@ -1,0 +1,85 @@
+"""Every stored message counts against the storage quota, which refuses a message only when it first arrives."""
+
+import time
+from collections.abc import Callable
+
+import pytest
+from pika.exceptions import NackError
+
+from e2e.amqp.clients import Amqp
+from e2e.mqtt.clients import QUOTA_EXCEEDED, Mqtt
+from e2e.rocketmq.clients import Client, Refused, bodies
+from harness.security import token
+from harness.server import Server
+from harness.waiting import wait_until
+
+DELAY_S = 3
+
+
+def fill(server: Server, namespace: str, is_refused: Callable[[], bool]) -> None:
+    server.rest("POST", f"tenants/{namespace.split('/')[0]}/quota", {"maxStorageBytes": 1})
+    wait_until(is_refused, "a new message is refused")
+
+
+def raises(error: type[Exception], action: Callable[[], object]) -> bool:
+    try:
+        action()
+    except error:
+        return True
+    return False
+
+
+def test_delayed_mqtt_messages_count_and_arrive_at_the_quota(secure: Server) -> None:
+    role, namespace = secure.tenant_with_quota(maxStorageBytes=100_000)
+    usage = f"tenants/{namespace.split('/')[0]}/usage"
+    with Mqtt(secure.address_of("mqtt")) as mqtt:
+        device = mqtt.client(login=(namespace, token(role))).subscribe("due")
+        device.publish(f"$delayed/{DELAY_S}/due", b"due")
+        results = [device.try_publish("$delayed/3600/later", bytes(30_000)) for _ in range(6)]
+        assert [result == QUOTA_EXCEEDED for result in results] == [False] * 4 + [True] * 2
+        assert 120_000 < secure.rest("GET", usage)["storageSize"] < 125_000
+        assert device.receive(1) == [b"due"]
+        wait_until(lambda: device.try_publish("new", b"x") == QUOTA_EXCEEDED, "a new message is refused")
+
+
+def test_delayed_mqtt_messages_wait_for_the_publish_rate(secure: Server) -> None:
+    role, namespace = secure.tenant_with_quota(publishRateInMsgs=10)
+    with Mqtt(secure.address_of("mqtt")) as mqtt:
+        device = mqtt.client(login=(namespace, token(role)))
+        begun = time.monotonic()
+        device.publish("$delayed/3600/later", *[b"x"] * 22)
+        assert time.monotonic() - begun > 1
+
+
+def test_amqp_dead_letters_and_due_messages_arrive_at_the_quota(server: Server) -> None:
+    _, namespace = server.tenant_with_quota()
+    with Amqp(server.address_of("amqp")) as amqp:
+        channel = amqp.channel(virtual_host=namespace)
+        delayed = channel.exchange("x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        due = channel.bound(delayed)
+        dead = channel.queue()
+        source = channel.queue(x_dead_letter_exchange="", x_dead_letter_routing_key=dead)
+        channel.publish(source, b"dead")
+        channel.publish("", b"due", exchange=delayed, headers={"x-delay": DELAY_S * 1000})
+        fill(server, namespace, lambda: raises(NackError, lambda: channel.publish(source, b"new")))
+        channel.basic_reject(channel.get(source).tag, requeue=False)
+        for queue in (dead, due):
+            channel.await_depth(queue, 1)
+            with pytest.raises(NackError):
+                channel.publish(queue, b"new")
+        assert (channel.drain(dead), channel.drain(due)) == ([b"dead"], [b"due"])
+
+
+def test_rocketmq_dead_letters_due_messages_and_commits_arrive_at_the_quota(server: Server) -> None:
+    _, namespace = server.tenant_with_quota()
+    with Client(server.address_of("rocketmq"), namespace=namespace) as client:
+        client.send("orders", b"dead")
+        consumer = client.consumer("orders", "group")
+        (failed,) = consumer.receive(1)
+        half = client.send_half("payments", b"committed")
+        client.send_delayed("reminders", b"due", DELAY_S)
+        fill(server, namespace, lambda: raises(Refused, lambda: client.send("orders", b"new")))
+        consumer.dead_letter(failed)
+        client.end("payments", half)
+        for topic, body in (("%DLQ%group", b"dead"), ("payments", b"committed"), ("reminders", b"due")):
+            assert bodies(client.consumer(topic, "inspector").consume(1)) == [body]
