@@ -1,7 +1,7 @@
 //! Parses the definition of every schema type, and compares two definitions.
 
 use super::{key_value, protobuf};
-use crate::avro::{AvroSchema, Budget, Unreadable, can_read};
+use crate::avro::{self, AvroSchema, Budget, Unreadable, can_read};
 use crate::compatibility::{Mismatch, Rule};
 use crate::error::excerpt;
 use crate::types::{SchemaData, SchemaType};
@@ -39,6 +39,17 @@ impl From<Mismatch> for Failure {
     }
 }
 
+fn check_new(schema: &SchemaData, depth: usize) -> Result<(), String> {
+    match schema.schema_type {
+        SchemaType::AVRO | SchemaType::JSON | SchemaType::PROTOBUF => avro::check_new(&schema.data, &[]),
+        SchemaType::PROTOBUF_NATIVE => protobuf::check_names(&schema.data),
+        SchemaType::KEY_VALUE if depth < KEY_VALUE_DEPTH_MAX => {
+            key_value::parts(schema).iter().flatten().try_for_each(|part| check_new(part, depth + 1))
+        }
+        _ => Ok(()),
+    }
+}
+
 impl Definition {
     /// Parses a schema's definition. The error says what is wrong with it.
     pub(crate) fn parse(schema: &SchemaData) -> Result<Self, String> {
@@ -47,9 +58,7 @@ impl Definition {
 
     /// Also applies the limits that a stored definition may exceed.
     pub(crate) fn parse_new(schema: &SchemaData) -> Result<Self, String> {
-        if schema.schema_type == SchemaType::PROTOBUF_NATIVE {
-            protobuf::check_names(&schema.data)?;
-        }
+        check_new(schema, 0)?;
         Self::parse(schema)
     }
 

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -15,6 +16,7 @@ from e2e.amqp.management import Api
 from harness.cluster import BROKERS, Cluster
 from harness.server import Server
 
+from . import shapes
 from .test_api import record, register, request
 
 INVALID = "error 42201"
@@ -61,7 +63,8 @@ def test_long_names_are_not_copied_without_limit(url: str, bounded_memory: None,
     assert compatibility(url, body) == ({"is_compatible": True} if is_valid else INVALID)
 
 
-def test_a_pulsar_schema_has_the_same_limit(server: Server, namespace: str) -> None:
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_pulsar_schema_has_the_same_limit(server: Server, namespace: str, is_nested: bool) -> None:
     def field(number: int, content: bytes) -> bytes:
         size = len(content)
         return bytes([number << 3 | 2, size & 127 | 128, size >> 7 & 127 | 128, size >> 14]) + content
@@ -69,8 +72,12 @@ def test_a_pulsar_schema_has_the_same_limit(server: Server, namespace: str) -> N
     messages = b"".join(field(4, field(1, b"m%d" % number)) for number in range(10_000))
     descriptors = base64.b64encode(field(1, field(1, b"f") + field(2, b"p" * 1000) + messages)).decode()
     definition = {"fileDescriptorSet": descriptors, "rootMessageTypeName": "m0", "rootFileDescriptorName": "f"}
+    body: dict[str, object] = {"type": "PROTOBUF_NATIVE", "schema": json.dumps(definition)}
+    if is_nested:
+        types = {f"{side}.schema.type": "PROTOBUF_NATIVE" for side in ("key", "value")}
+        body = {"type": "KEY_VALUE", "schema": json.dumps({"key": definition, "value": definition}), "properties": types}
     with pytest.raises(HTTPError) as refusal:
-        server.rest("POST", f"schemas/{namespace}/t/schema", {"type": "PROTOBUF_NATIVE", "schema": json.dumps(definition)})
+        server.rest("POST", f"schemas/{namespace}/t/schema", body)
     assert "Shorten the names" in refusal.value.read().decode()
 
 
@@ -87,6 +94,16 @@ def test_an_import_of_many_invalid_items_is_refused(
 ) -> None:
     found, answer = Api(server.http, "").attempt("POST", "definitions", {"queues": items})
     assert found == status and len(answer.get("not_applied", ())) <= 1000
+
+
+@pytest.mark.parametrize("shape", shapes.SCHEMAS)
+def test_generated_schemas_are_compared_or_refused(url: str, bounded_memory: None, shape: str, long: bool) -> None:
+    rng = random.Random(shape)
+    for size in (rng.randrange(limit // 2, limit) for limit in ((30, 300, 3000, 15_000) if long else (30, 300))):
+        stored = request(url, "POST", f"subjects/s{size}/versions", shapes.body(shape, size, 0))
+        answer = request(url, "POST", f"compatibility/subjects/s{size}/versions/latest", shapes.body(shape, size, 1))
+        assert (stored == INVALID and size >= 30) or "id" in stored, f"{size}: {stored}"
+        assert answer == INVALID or "is_compatible" in answer, f"{size}: {answer}"
 
 
 def register_concurrently(urls: list[str]) -> None:

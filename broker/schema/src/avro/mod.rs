@@ -7,6 +7,7 @@
 //! - Its compatibility check does not follow references to named types, and has no work limit. `resolution`
 //!   replaces it.
 
+mod names;
 mod normalize;
 mod resolution;
 #[cfg(test)]
@@ -16,7 +17,7 @@ pub(crate) use resolution::{Budget, Unreadable, can_read};
 
 use crate::error::excerpt;
 use apache_avro::Schema;
-use normalize::{Details, normalize};
+use normalize::{Details, check_names, normalize};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 
@@ -41,22 +42,15 @@ impl AvroSchema {
 
     fn of_json(definition: &Value) -> Result<Self, String> {
         let (structure, details) = normalize(definition)?;
+        names::skip_library_checks();
         let (text, root) = (structure.to_string(), Schema::parse(structure).map_err(excerpt)?);
         Ok(Self { root, structure: text, details, follows_specification: false, has_references: false })
     }
 
     /// Parses the definition of a subject. It may use the types of `references`, which each may use earlier ones.
     pub(crate) fn with_references(text: &str, references: &[(String, String)]) -> Result<Self, String> {
-        let (mut definition, has_references) = (json(text.as_bytes())?, !references.is_empty());
-        if has_references {
-            let mut fields = Vec::new();
-            for (index, (_, text)) in references.iter().enumerate() {
-                fields.push(json!({ "name": format!("reference{index}"), "type": json(text.as_bytes())? }));
-            }
-            fields.push(json!({ "name": "schema", "type": definition }));
-            definition = json!({ "type": "record", "name": "_WithReferences_", "fields": fields });
-        }
-        Ok(Self { follows_specification: true, has_references, ..Self::of_json(&definition)? })
+        let parsed = Self::of_json(&joined(text.as_bytes(), references)?)?;
+        Ok(Self { follows_specification: true, has_references: !references.is_empty(), ..parsed })
     }
 
     /// The type of a message.
@@ -83,6 +77,25 @@ impl AvroSchema {
     pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         self.structure == other.structure && self.details.attributes == other.details.attributes
     }
+}
+
+/// A definition. If it has references, a record that holds them, and the definition as its last field.
+fn joined(data: &[u8], references: &[(String, String)]) -> Result<Value, String> {
+    let definition = json(data)?;
+    if references.is_empty() {
+        return Ok(definition);
+    }
+    let mut fields = Vec::new();
+    for (index, (_, text)) in references.iter().enumerate() {
+        fields.push(json!({ "name": format!("reference{index}"), "type": json(text.as_bytes())? }));
+    }
+    fields.push(json!({ "name": "schema", "type": definition }));
+    Ok(json!({ "type": "record", "name": "_WithReferences_", "fields": fields }))
+}
+
+/// Applies the limit that a stored definition may exceed. It leaves all other errors to the parser.
+pub(crate) fn check_new(data: &[u8], references: &[(String, String)]) -> Result<(), String> {
+    joined(data, references).map_or(Ok(()), |definition| check_names(&definition))
 }
 
 pub(crate) fn json(data: &[u8]) -> Result<Value, String> {

@@ -18,6 +18,8 @@ const FIELD_MEMBERS: [&str; 4] = ["type", "name", "doc", "aliases"];
 const WEIGHT_MAX: usize = 400_000;
 /// This many bytes of a name weigh as much as one type.
 const NAME_BYTES_PER_WEIGHT: usize = 128;
+/// The most bytes of all full names in a new definition, counted in the same way.
+const NAME_BYTES_MAX: usize = 8 << 20;
 
 /// The parts of a definition that the normalized form leaves out.
 #[derive(Default)]
@@ -53,6 +55,15 @@ pub(super) fn normalize(definition: &Value) -> Result<(Value, Details), String> 
     Ok((structure, normalizer.details))
 }
 
+/// Fails if the names of a definition are too long for a new one.
+pub(super) fn check_names(definition: &Value) -> Result<(), String> {
+    let mut normalizer = Normalizer { is_new: true, ..Normalizer::default() };
+    if normalizer.schema(definition, "").is_err() && normalizer.name_bytes > NAME_BYTES_MAX {
+        return Err("its full names exceed 8 MiB in all. Shorten the names and namespaces".to_owned());
+    }
+    Ok(())
+}
+
 type Object = Map<String, Value>;
 
 #[derive(Default)]
@@ -65,6 +76,9 @@ struct Normalizer<'a> {
     /// The number of records that enclose the current type.
     depth: usize,
     weight: usize,
+    name_bytes: usize,
+    /// Stops at [`NAME_BYTES_MAX`].
+    is_new: bool,
 }
 
 impl<'a> Normalizer<'a> {
@@ -197,7 +211,8 @@ impl<'a> Normalizer<'a> {
     fn charge(&mut self, name_bytes: usize) -> Result<(), String> {
         self.count += 1;
         self.weight += (1 + name_bytes / NAME_BYTES_PER_WEIGHT) * (1 + self.depth);
-        if self.weight > WEIGHT_MAX {
+        self.name_bytes += name_bytes * (1 + self.depth);
+        if self.weight > WEIGHT_MAX || (self.is_new && self.name_bytes > NAME_BYTES_MAX) {
             return Err("the definition has too many deeply nested fields".to_owned());
         }
         Ok(())

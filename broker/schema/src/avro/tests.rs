@@ -166,6 +166,20 @@ fn definitions_and_comparisons_past_the_limits_are_refused() {
     assert_eq!(reads(&union, &union), Err(Unreadable::TooComplex));
 }
 
+#[test]
+fn only_a_new_definition_has_a_limit_on_its_full_names() {
+    let with_references = |count: usize| {
+        let fields: Vec<_> = (0..count).map(|n| json!({ "name": format!("f{n:03}"), "type": "R" })).collect();
+        json!({ "type": "record", "name": "R", "namespace": "n".repeat(41_728), "fields": fields })
+            .to_string()
+    };
+    assert_eq!(super::check_new(with_references(100).as_bytes(), &[]), Ok(()));
+    assert!(
+        super::check_new(with_references(101).as_bytes(), &[]).unwrap_err().contains("Shorten the names")
+    );
+    assert!(AvroSchema::parse(with_references(101).as_bytes()).is_ok());
+}
+
 /// JSON that is often, but not always, a valid definition.
 fn definitions() -> impl Strategy<Value = Value> {
     let name = || prop::sample::select(vec!["A", "B", "a.A", ".A", "é$", "", "int", "record"]);

@@ -88,7 +88,7 @@ fn too_complex() -> SubjectError {
 /// Applies the limits that a stored schema may exceed.
 fn check_new(schema: &Schema, dependencies: &Dependencies) -> std::result::Result<(), String> {
     match schema.format {
-        Format::Avro => Ok(()),
+        Format::Avro => avro::check_new(schema.text.as_bytes(), dependencies),
         Format::Protobuf => proto_file::check_new(&schema.text, dependencies),
         Format::Json => json_schema::check_new(&schema.text, dependencies),
     }
