@@ -16,7 +16,7 @@ use crate::membership::Members;
 use crate::mirrors::MirrorControl;
 use crate::object_class;
 use crate::policies::PolicyResolver;
-use crate::quota::Quotas;
+use crate::quota::{Arrival, Quotas};
 use crate::size_limits::SizeLimits;
 use crate::slow_store::StorageTimer;
 use crate::storage::Storage;
@@ -40,7 +40,7 @@ use geminga_common::error::Code;
 use geminga_common::metadata::MetaError;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TenantName};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use geminga_common::tenant_pool::TenantPool;
@@ -202,6 +202,16 @@ impl Core {
     #[must_use]
     pub fn tenant_pool(&self) -> &TenantPool {
         &self.tenant_pool
+    }
+
+    /// How the storage quota treats a dead letter or retry that a client can cause without storing a new message. It is spared
+    /// up to twice the quota.
+    #[must_use]
+    pub fn arrival_of_copy(&self, tenant: &TenantName) -> Arrival {
+        let max = self.catalog().quotas().of_tenant(tenant).max_storage_bytes;
+        let is_far_above =
+            max.is_some_and(|max| self.topics.context.quotas.storage.stored(tenant) / 2 >= max.get());
+        if is_far_above { Arrival::New } else { Arrival::Moved }
     }
 
     /// The threads for work that must not delay publishers.

@@ -2,10 +2,12 @@
 
 import time
 from collections.abc import Callable
+from random import Random
 
 import pytest
 from pika.exceptions import NackError
 
+from benchmarks import remoting as wire
 from e2e.amqp.clients import Amqp
 from e2e.mqtt.clients import QUOTA_EXCEEDED, Mqtt
 from e2e.rocketmq.clients import Client, Refused, bodies
@@ -83,3 +85,30 @@ def test_rocketmq_dead_letters_due_messages_and_commits_arrive_at_the_quota(serv
         client.end("payments", half)
         for topic, body in (("%DLQ%group", b"dead"), ("payments", b"committed"), ("reminders", b"due")):
             assert bodies(client.consumer(topic, "inspector").consume(1)) == [body]
+
+
+def test_dead_letters_of_a_queue_in_memory_stop_at_twice_the_quota(server: Server) -> None:
+    _, namespace = server.tenant_with_quota(maxStorageBytes=100_000)
+    with Amqp(server.address_of("amqp")) as amqp:
+        channel = amqp.channel(virtual_host=namespace)
+        dead = channel.queue()
+        source = channel.queue(durable=False, x_dead_letter_exchange="", x_dead_letter_routing_key=dead)
+        for number in range(1, 6):
+            channel.publish(source, bytes(60_000))
+            channel.basic_reject(channel.get(source).tag, requeue=False)
+            channel.await_depth(dead, min(number, 4))
+        time.sleep(1)
+        assert channel.depth(dead) == 4
+        server.rest("POST", f"tenants/{namespace.split('/')[0]}/quota", {"maxStorageBytes": 1_000_000})
+        channel.await_depth(dead, 5)
+
+
+def test_repeated_requests_to_send_a_message_back_stop_at_twice_the_quota(server: Server) -> None:
+    server.rest("POST", "tenants/public/quota", {"maxStorageBytes": 100_000})
+    topic, group = "orders", "group"
+    with wire.Remoting(server.address_of("rocketmq")) as remoting:
+        remoting.publish(topic, Random(0).randbytes(60_000))
+        (record,) = remoting.read_queue(group, topic, 1)
+        fields = {"group": group, "originTopic": topic, "offset": record.log_offset, "delayLevel": -1}
+        accepted = [remoting.attempt(wire.SEND_BACK, **fields).code == 0 for _ in range(5)]
+        assert accepted == [True] * 3 + [False] * 2

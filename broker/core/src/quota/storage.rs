@@ -364,7 +364,7 @@ mod tests {
 
     fn stored_and_topics(table: &StorageTable) -> (u64, u64) {
         let total = table.total(&tenant());
-        assert_eq!(table.table.lock().entry(&bundle()).1.load(Relaxed), total.stored);
+        assert_eq!(table.table.lock().entry(&bundle()).1.stored.load(Relaxed), total.stored);
         (total.stored, total.topics)
     }
 

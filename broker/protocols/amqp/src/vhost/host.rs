@@ -199,6 +199,11 @@ impl Vhost {
             return Ok(());
         };
         let (must_arrive, mut sent) = (arguments.settings.keeps_dead_letters, Vec::new());
+        let arrival = if source.as_ref().is_some_and(|it| it.declared.is_stored()) {
+            Arrival::Moved
+        } else {
+            self.core.arrival_of_copy(self.namespace.tenant())
+        };
         for DeadLetter { payload, reason, taken_by, .. } in letters.iter() {
             let death = Death {
                 queue,
@@ -220,7 +225,7 @@ impl Vhost {
             };
             for target in targets.queues.into_iter().filter(is_new) {
                 copies.push((
-                    self.handle(&target).publish_as(Arrival::Moved, payload.clone()).await,
+                    self.handle(&target).publish_as(arrival, payload.clone()).await,
                     target.declared.id,
                     target.declared.name.clone(),
                 ));
@@ -228,7 +233,7 @@ impl Vhost {
             for name in targets.exchanges {
                 let id = murmur3_31(name.as_bytes()).into();
                 if !taken_by.contains(&id) {
-                    copies.push((self.pass(Arrival::Moved, name.clone(), payload.clone()).await, id, name));
+                    copies.push((self.pass(arrival, name.clone(), payload.clone()).await, id, name));
                 }
             }
             sent.push((

@@ -15,7 +15,6 @@ use crate::names;
 use crate::timers::Target;
 use futures::future::try_join_all;
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_core::quota::Arrival;
 use geminga_broker_lease::{Delivery, Fetch, Message};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -71,8 +70,9 @@ pub(super) async fn send_back(cx: &Context, caller: &Caller, request: &Command) 
     if is_timed(&message) {
         message.properties.retain(|(name, _)| name != TYPE);
     }
+    let arrival = caller.client.deps.core.arrival_of_copy(source.name.tenant());
     if level < 0 || reconsumed >= fields.optional("maxReconsumeTimes")?.unwrap_or(RECONSUMED_MAX) {
-        dead_letter_topic(caller, group, &mut message, 0).await?.publish(Arrival::Moved, &[message]).await?;
+        dead_letter_topic(caller, group, &mut message, 0).await?.publish(arrival, &[message]).await?;
         return Ok(Command::default());
     }
     let topic = topic_of(caller, RETRY_PREFIX, group, TopicOperation::Produce).await?;
@@ -81,7 +81,7 @@ pub(super) async fn send_back(cx: &Context, caller: &Caller, request: &Command) 
     message.properties.retain(|(name, _)| !name.starts_with("rocketmq.system.TIMER_DEL"));
     set_property(&mut message, DELAY_LEVEL, level);
     set_property(&mut message, REAL_QUEUE, 0);
-    append_when_due(&caller.client, &topic, 0, Arrival::Moved, message).await?;
+    append_when_due(&caller.client, &topic, 0, arrival, message).await?;
     Ok(Command::default())
 }
 
@@ -124,10 +124,11 @@ pub(super) async fn defer(
 ) -> Result<()> {
     let topic = topic_of(caller, RETRY_PREFIX, group, TopicOperation::Lookup).await?;
     let target = Target { topic: topic.name.clone(), partition: 0 };
+    let arrival = caller.client.deps.core.arrival_of_copy(source.name.tenant());
     let copies = early.into_iter().map(identified).map(|mut message| {
         set_property(&mut message, &stored_name("RETRY_TOPIC"), &source.resource.name);
         set_property(&mut message, REAL_TOPIC, topic.name.local());
-        caller.client.deps.timers.store(&topic.timer_writer, Arrival::Moved, &target, message)
+        caller.client.deps.timers.store(&topic.timer_writer, arrival, &target, message)
     });
     Ok(try_join_all(copies).await.map(drop)?)
 }
