@@ -3,6 +3,8 @@
 //! A tenant has one request here at a time, and its others wait in order. So it takes one thread at most, and the memory
 //! of one request. Nothing interrupts a job: each must limit its own steps and memory, or check a [`CpuBudget`].
 //!
+//! Jobs that the routing of its messages waits for have a second turn, so that they do not queue behind its schemas.
+//!
 //! Password hashes have their own turns and their own thread, at normal priority. So a login never waits for a schema,
 //! and a change of a password waits for no login of its tenant.
 
@@ -15,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The most jobs that run at a time. With two, a single busy tenant never makes another wait.
-const JOBS_MAX: usize = 2;
+/// The most jobs that run at a time. A single tenant takes two at most, and so never makes another wait.
+const JOBS_MAX: usize = 3;
 /// The CPU time of a job that cannot count its steps.
 const JOB_CPU_MAX: Duration = Duration::from_millis(500);
 
@@ -33,6 +35,7 @@ pub struct TenantPool {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Queue {
     Jobs,
+    Routing,
     Logins,
     NewPasswords,
 }
@@ -82,6 +85,18 @@ impl TenantPool {
         self.turn(tenant).await.run(job).await
     }
 
+    /// Like [`Self::run`], for a job that the routing of messages waits for.
+    ///
+    /// # Errors
+    /// The process is stopping.
+    pub async fn run_for_routing<T: Send + 'static>(
+        &self,
+        tenant: &TenantName,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        self.wait_in(Queue::Routing, Some(tenant)).await.run(job).await
+    }
+
     /// Like [`Self::run`], for the hash of a new password.
     ///
     /// # Errors
@@ -105,14 +120,15 @@ impl Turn {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        let slots = if self.queue == Queue::Jobs { &self.pool.slots } else { &self.pool.hash_slot };
+        let is_hash = matches!(self.queue, Queue::Logins | Queue::NewPasswords);
+        let slots = if is_hash { &self.pool.hash_slot } else { &self.pool.slots };
         let slot = slots.clone().acquire_owned().await.map_err(|_| Stopped)?;
         let held = self.held.clone();
         let job = move || {
             let _until_the_end = (slot, held);
             job()
         };
-        if self.queue == Queue::Jobs {
+        if !is_hash {
             return self.pool.threads.blocking(job).await;
         }
         #[allow(clippy::disallowed_methods)] // computation, not disk work
@@ -173,6 +189,7 @@ mod tests {
         assert!(pool.run(&busy, move || ended.recv()).now_or_never().is_none());
         assert!(pool.turn(&busy).now_or_never().is_none());
         assert_eq!(pool.run(&other, || 1).await, Ok(1));
+        assert_eq!(pool.run_for_routing(&busy, || 4).await, Ok(4));
         let _login = pool.login_turn(Some(&busy)).await;
         assert_eq!(pool.hash_password(&busy, || 3).await, Ok(3));
         end.send(()).unwrap();

@@ -7,6 +7,7 @@
 //! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
 //! | [`acls`], [`client_quotas`] | the rules and rates that Kafka's tools manage |
 //! | `namespace_acls`, `name_pattern` | all ACLs of a namespace in memory; RabbitMQ's regular expressions and their cost |
+//! | `case_folding` | the cost of a regular expression that ignores case |
 //! | `secrets` | the encryption of access secrets and of the logins of mirrors |
 //! | `acl_grants`, `user_roles` | grants as ACLs, and the reverse; the roles of the tenants' users |
 //! | [`clusters`] | the names, addresses and credentials of other clusters |
@@ -27,6 +28,7 @@
 mod acl_grants;
 pub mod acls;
 mod cas;
+mod case_folding;
 mod changes;
 mod cleanup;
 pub mod client_quotas;
@@ -57,6 +59,7 @@ mod user_roles;
 #[cfg(test)]
 mod tests;
 
+pub use case_folding::case_folding_steps;
 pub use changes::{Changes, Feed, Scope};
 pub use cleanup::Cleanup;
 pub use codec::{DecodeError, decode, encode};

@@ -1,5 +1,6 @@
 //! The hash of a topic list and the topic pattern filter. Both must match what Pulsar clients compute.
 
+use crate::case_folding::{ALL_CHARACTERS, case_folding_steps};
 use crate::name_pattern::with_ascii_classes;
 use crate::reserved::holds_waiting_messages;
 use geminga_common::names::{Domain, TopicName};
@@ -47,6 +48,8 @@ pub fn topics_hash<'a>(topics: impl IntoIterator<Item = &'a str>) -> String {
 
 /// Maximum size of a compiled pattern, so that a client cannot exhaust memory with one.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
+const TEXT_BYTES_MAX: usize = 8 << 10;
+const FOLDING_STEPS_MAX: usize = 8 * ALL_CHARACTERS;
 
 /// A topic name pattern. It must match all of `tenant/namespace/name`, without the domain and the partition
 /// suffix.
@@ -56,8 +59,16 @@ pub struct Pattern(Regex);
 /// A pattern that the regex engine rejects, for example because it uses look-around or back-references or is
 /// too large. The client then filters the list itself.
 #[derive(Debug, thiserror::Error)]
-#[error("unsupported topic pattern: {0}")]
-pub struct PatternError(#[from] regex::Error);
+pub enum PatternError {
+    /// The engine has refused it.
+    #[error("unsupported topic pattern: {0}")]
+    Unsupported(#[from] regex::Error),
+    /// The engine would take too long to find that out.
+    #[error(
+        "unsupported topic pattern: it is longer than {TEXT_BYTES_MAX} bytes, or has too many wide classes that ignore case"
+    )]
+    TooLarge,
+}
 
 impl Pattern {
     /// Compiles a client's pattern, ignoring a leading domain. As in Java, classes such as `\w` are ASCII.
@@ -66,10 +77,11 @@ impl Pattern {
     /// The syntax is unsupported or the pattern is too large.
     pub fn new(pattern: &str) -> Result<Self, PatternError> {
         let bare = pattern.split_once("://").map_or(pattern, |(_, rest)| rest);
-        let bare = with_ascii_classes(bare, "dsw");
-        let regex =
-            regex::RegexBuilder::new(&format!("^(?:{bare})$")).size_limit(COMPILED_BYTES_MAX).build()?;
-        Ok(Self(regex))
+        let whole = (bare.len() <= TEXT_BYTES_MAX)
+            .then(|| format!("^(?:{})$", with_ascii_classes(bare, "dsw")))
+            .filter(|whole| case_folding_steps(whole) <= FOLDING_STEPS_MAX)
+            .ok_or(PatternError::TooLarge)?;
+        Ok(Self(regex::RegexBuilder::new(&whole).size_limit(COMPILED_BYTES_MAX).build()?))
     }
 
     /// Whether a topic's name matches.

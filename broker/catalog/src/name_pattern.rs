@@ -2,6 +2,7 @@
 //!
 //! The cost of a pattern is estimated from its syntax tree, so that an expensive one is refused before it is compiled.
 
+use crate::case_folding::{ALL_CHARACTERS, case_folding_steps};
 use fancy_regex::{Assertion, Expr, Regex, RegexBuilder};
 use geminga_common::error::Code;
 use serde::{Deserialize, Serialize};
@@ -16,8 +17,11 @@ const WEIGHT_MAX: usize = 5_000;
 const CLASS_WEIGHT: usize = 4;
 const UNICODE_CLASS_WEIGHT: usize = 200;
 const AUTOMATON_WEIGHT: usize = 50;
-/// A pattern that backtracks visits its positions many times.
+/// The weight of making a class of all characters ignore case.
+const FOLDING_WEIGHT: usize = 2_000;
+/// The factor for positions that a search may visit many times, because it backtracks.
 const BACKTRACKING_FACTOR: usize = 16;
+const BACKTRACKS_MAX: usize = 10_000;
 
 /// What `\w`, `\d` and `\s` mean in a pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -83,12 +87,18 @@ pub enum NamePatternError {
         code = Code::PATTERN_TOO_EXPENSIVE
     )]
     NeedsLevel,
+    /// The policies of a virtual host would be above this limit together.
+    #[error(
+        "{code}: the patterns of all policies would have a weight above {0}. Delete policies, or simplify their patterns",
+        code = Code::PATTERN_TOO_EXPENSIVE
+    )]
+    PoliciesTooHeavy(usize),
     /// Compiling the patterns has used up the budget of the request.
     #[error("{code}: compiling the patterns takes too long. Send fewer in one request", code = Code::PATTERN_TOO_EXPENSIVE)]
     TooMany,
     /// Matching it with all names has used up the budget of the request.
     #[error(
-        "{code}: matching the patterns with the names takes too long. Use simpler patterns that start with ^",
+        "{code}: matching the patterns with the names takes too long. Use simpler patterns that start with ^, and delete policies of low priority first",
         code = Code::PATTERN_TOO_EXPENSIVE
     )]
     TooSlow,
@@ -123,7 +133,7 @@ impl NamePattern {
             return Some(Self { regex: None, weight });
         }
         let regex = RegexBuilder::new(&classes.apply(text))
-            .backtrack_limit(if classes.is_unicode() { 10_000 } else { 2_000 })
+            .backtrack_limit(BACKTRACKS_MAX)
             .delegate_size_limit(COMPILED_BYTES_MAX)
             .build();
         Some(Self { regex: Some(regex.ok()?), weight })
@@ -153,8 +163,23 @@ pub(crate) fn weight(text: &str, classes: Classes) -> Option<usize> {
     }
     let text = Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?;
     let tree = Expr::parse_tree(&classes.apply(text)).ok()?.expr;
-    let factor = if backtracks(&tree) { BACKTRACKING_FACTOR } else { 1 };
-    Some(positions(&tree).saturating_mul(factor).saturating_add(AUTOMATON_WEIGHT * (1 + lookarounds(&tree))))
+    Some(sum([
+        positions(&tree),
+        revisited_positions(&tree).saturating_mul(BACKTRACKING_FACTOR - 1),
+        AUTOMATON_WEIGHT * (1 + lookarounds(&tree)),
+        folding_steps(&tree) / (ALL_CHARACTERS / FOLDING_WEIGHT),
+    ]))
+}
+
+fn sum(numbers: impl IntoIterator<Item = usize>) -> usize {
+    numbers.into_iter().fold(0, usize::saturating_add)
+}
+
+fn folding_steps(expr: &Expr) -> usize {
+    match expr {
+        Expr::Delegate { inner, casei: true, .. } => case_folding_steps(&format!("(?i){inner}")),
+        other => other.children_iter().map(folding_steps).sum(),
+    }
 }
 
 /// The characters and classes of an expression, with all repeats written out.
@@ -173,7 +198,7 @@ fn positions(expr: &Expr) -> usize {
         }
         // Calls are expanded when they are compiled, and can double the size at each level.
         Expr::SubroutineCall(_) | Expr::Absent(_) => usize::MAX / 2,
-        other => other.children_iter().map(positions).fold(0, usize::saturating_add).max(1),
+        other => sum(other.children_iter().map(positions)).max(1),
     }
 }
 
@@ -189,15 +214,33 @@ fn is_regular(expr: &Expr) -> bool {
             && expr.children_iter().all(is_regular))
 }
 
-/// Lookarounds right after a leading `^` run once, and so need no backtracking.
-fn backtracks(expr: &Expr) -> bool {
+/// The parts of an expression that match one after another.
+fn sequence(expr: &Expr) -> Vec<&Expr> {
     match expr {
-        Expr::Concat(parts) if matches!(parts.first(), Some(Expr::Assertion(Assertion::StartText))) => {
-            let runs_once = |part: &&Expr| matches!(part, Expr::LookAround(inner, _) if is_regular(inner));
-            !parts[1..].iter().skip_while(runs_once).all(is_regular)
+        Expr::Concat(_) | Expr::Group(_) => expr.children_iter().flat_map(sequence).collect(),
+        other => vec![other],
+    }
+}
+
+/// Whether an expression can match in only one way at a given place.
+fn has_no_choice(expr: &Expr) -> bool {
+    match expr {
+        Expr::LookAround(inner, _) => is_regular(inner),
+        other => is_regular(other) && !matches!(other, Expr::Alt(_) | Expr::Repeat { .. }),
+    }
+}
+
+/// The positions that a search may visit many times. After a leading `^`, they begin at the first lookaround or backreference
+/// that follows a choice.
+fn revisited_positions(expr: &Expr) -> usize {
+    match sequence(expr).as_slice() {
+        [Expr::Alt(choices)] => sum(choices.iter().map(revisited_positions)),
+        [Expr::Assertion(Assertion::StartText), rest @ ..] => {
+            let rest = rest.iter().copied().skip_while(|part| has_no_choice(part));
+            sum(rest.skip_while(|part| is_regular(part)).map(positions))
         }
-        Expr::Alt(choices) => choices.iter().any(backtracks),
-        other => !is_regular(other),
+        _ if is_regular(expr) => 0,
+        _ => positions(expr),
     }
 }
 
@@ -220,6 +263,12 @@ mod tests {
             (r"^tmp-\w{32}$", "tmp-0123456789abcdef0123456789abcdef", "tmp-0"),
             (r"^((?!private).)*$", &long, "a-private-b"),
             (r"^(?!amq\.)(?!tmp-)[\w.]{1,200}$|^amq\.gen-.*", "amq.gen-1", "tmp-1"),
+            (r"^[\w.-]{1,64}(?<!\.dlq)$", "a.dlq.b", "a.dlq"),
+            (r"^(?:(?!amq\.)[\w.-]{1,64})$", "a.b", "amq.b"),
+            (r"^app\.(?!internal)[\w.-]{1,100}$", "app.a", "app.internal"),
+            (r"^.{1,255}(?<!_error)$", &long, "a_error"),
+            (r"[\w.]+(?<!dlq)-v\d$", &format!("{} a-v1", &long[..90]), "dlq-v1"),
+            (r"(?i)^tmp[\W_][a-zа-я]+$", "TMP-Я", "tmpa"),
             (r"^(?<half>\d+)-\k<half>$", "12-12", "12-13"),
             (r"^[äöü]\S\s\\d$", "ä\u{2003} \\d", "ä  \\d"),
         ] {
@@ -236,9 +285,15 @@ mod tests {
         let refusal = |pattern: &str, classes| NamePattern::new(pattern, classes).err();
         assert_eq!(refusal("a{4950}", Classes::Ascii), None);
         assert_eq!(refusal("a{4951}", Classes::Ascii), Some(NamePatternError::TooHeavy(5001)));
-        for heavy in
-            [&r"(?!\w{15}10)".repeat(75), "(a{1000}){1000}", r"\pL{30}", r"(a\g<1>?)", "((){999}){999}"]
-        {
+        for heavy in [
+            &r"(?!\w{15}10)".repeat(75),
+            "(a{1000}){1000}",
+            r"\pL{30}",
+            r"(a\g<1>?)",
+            "((){999}){999}",
+            r"(?i)[[[a-\x{10FFFF}]b]c]",
+            "^a*(?=b)c{400}",
+        ] {
             assert!(matches!(refusal(heavy, Classes::Ascii), Some(NamePatternError::TooHeavy(_))), "{heavy}");
         }
         assert_eq!(refusal(r"\w{32}", Classes::Unicode), Some(NamePatternError::NeedsLevel));

@@ -303,6 +303,8 @@ fn patterns_match_whole_names_without_domain_and_partition() {
         filter_topics(&topics, &pattern).unwrap().iter().map(|t| t.local().to_owned()).collect();
     assert_eq!(left, ["foo-1", "foo-2-partition-7", "foo-3"]);
     assert!(Pattern::new("(?=look)").is_err());
+    assert!(Pattern::new(&"a".repeat(8192)).is_ok() && Pattern::new(&"a".repeat(8193)).is_err());
+    assert!(Pattern::new(&r"(?i)\p{Any}".repeat(9)).is_err());
     assert!(Pattern::new("((a{1000}){1000}){1000}").is_err());
 }
 

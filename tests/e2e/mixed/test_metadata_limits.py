@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from random import Random
 from urllib.error import HTTPError
 
 import pytest
@@ -122,6 +123,21 @@ def test_declarations_count_and_a_full_tenant_can_still_revoke(server: Server) -
     assert usage(server, namespace)["metadataBytes"] < 3000
 
 
+def test_a_full_tenant_can_narrow_rights_but_not_add_any(server: Server) -> None:
+    _, namespace = server.tenant_with_quota()
+    tenant = f"tenants/{namespace.split('/')[0]}"
+    permission = f"permissions/{namespace.replace('/', '%2F')}/eve"
+    api = Api(server.http, "")
+    server.rest("PUT", f"{tenant}/users/eve", {"password": "secret"})
+    api("PUT", permission, ALL)
+    server.rest("POST", f"{tenant}/quota", {"maxMetadataBytes": 1})
+    api("PUT", permission, ALL | {"read": "^only-this$"})
+    assert api("GET", permission)["read"] == "^only-this$"
+    server.rest("POST", f"namespaces/{namespace}/acls", [acl("secret") | {"deny": True}])
+    with refused(409, "GM-3015"):
+        server.rest("POST", f"namespaces/{namespace}/acls", [acl("open")])
+
+
 def test_concurrent_acls_and_grants_are_all_stored_and_end_with_their_namespace(server: Server) -> None:
     path = f"namespaces/{server.create_tenant(unique('tenant'))}"
 
@@ -139,7 +155,11 @@ def test_concurrent_acls_and_grants_are_all_stored_and_end_with_their_namespace(
     assert server.rest("GET", f"{path}/acls") == []
 
 
-@pytest.mark.parametrize("pattern", ["".join(rf"(?!\w{{15}}{number})" for number in range(10, 85)), "a{4951}"], ids=range(2))
+@pytest.mark.parametrize(
+    "pattern",
+    ["".join(rf"(?!\w{{15}}{number})" for number in range(10, 85)), "a{4951}", r"(?i)[[[a-\x{10FFFF}]b]c]"],
+    ids=["lookaheads", "repeats", "case folding"],
+)
 def test_an_expensive_pattern_is_refused_and_not_stored(server: Server, pattern: str) -> None:
     api = Api(server.http, "")
     name = api.new_user().user
@@ -149,6 +169,29 @@ def test_an_expensive_pattern_is_refused_and_not_stored(server: Server, pattern:
     ):
         status, answer = api.attempt("PUT", path, body)
         assert (status, "GM-3016" in answer["reason"], api.status("GET", path)) == (400, True, 404)
+
+
+def test_the_policies_of_a_virtual_host_have_a_limit_of_weight_together(server: Server) -> None:
+    api = Api(server.http, "")
+    policies = f"policies/{server.create_tenant(unique('tenant')).replace('/', '%2F')}"
+    for number in [*range(20), 0]:
+        api("PUT", f"{policies}/p{number}", {"pattern": "a{4950}", "definition": {"max-length": 1}})
+    status, answer = api.attempt("PUT", f"{policies}/more", {"pattern": ".*", "definition": {"max-length": 1}})
+    assert (status, "GM-3016" in answer["reason"], len(api("GET", policies))) == (400, True, 20)
+
+
+def test_a_policy_that_hides_slow_ones_is_deleted_after_them(server: Server) -> None:
+    api = Api(server.http, "")
+    vhost = server.create_tenant(unique("tenant")).replace("/", "%2F")
+    patterns = {"top": ".*"} | {f"slow{number}": f"[ab]*a[ab]{{{20 + number}}}(?<!x)c" for number in range(20)}
+    for name, pattern in patterns.items():
+        api("PUT", f"policies/{vhost}/{name}", {"pattern": pattern, "priority": int(name == "top"), "definition": {"expires": 9}})
+    names = ["".join(Random(seed).choices("ab", k=250)) for seed in range(300)]
+    api("POST", f"definitions/{vhost}", {"exchanges": [{"name": name, "type": "direct"} for name in names]})
+    status, answer = api.attempt("DELETE", f"policies/{vhost}/top")
+    assert (status, "GM-3016" in answer["reason"], len(api("GET", f"policies/{vhost}"))) == (400, True, 21)
+    for name in reversed(patterns):
+        api("DELETE", f"policies/{vhost}/{name}")
 
 
 def test_heavy_policies_reach_queues_and_exchanges_also_after_a_restart(server: Server) -> None:

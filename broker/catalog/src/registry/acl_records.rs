@@ -213,7 +213,12 @@ impl<'a> AclRecords<'a> {
             acls.iter().map(|acl| self.key(namespace, acl).len() + encode(acl).len()).sum::<usize>()
         };
         let growth = bytes(&change.added).saturating_sub(bytes(&change.removed));
-        let _admitted = self.0.metadata_quota().admit(namespace.tenant(), growth).await?;
+        let may_restrict = change.added.iter().filter(|acl| !acl.deny).count() <= change.removed.len();
+        let _admitted = if may_restrict {
+            self.0.metadata_quota().admit_restriction(namespace.tenant(), growth).await?
+        } else {
+            self.0.metadata_quota().admit(namespace.tenant(), growth).await?
+        };
 
         // An ACL that seems to exist is written too, because another broker may just have removed it.
         let mut puts: Vec<_> = wanted.iter().filter(|acl| !policies.acls.contains(acl)).collect();

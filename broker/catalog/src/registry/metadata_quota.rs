@@ -23,6 +23,8 @@ const RECENT_PART: u64 = 8;
 const RECENT: Duration = Duration::from_secs(10);
 /// A measurement is not repeated for 100 ms per MiB that it has read, which limits the load on the store.
 const PAUSE_PER_MIB: Duration = Duration::from_millis(100);
+/// The bytes above the quota that are left for taking rights away.
+const RESTRICTION_RESERVE: u64 = 4 << 20;
 /// The records that are read at once. Each can have a megabyte.
 const PAGE: usize = 48;
 
@@ -98,6 +100,24 @@ impl MetadataQuota<'_> {
 
     /// Admits a write that adds `bytes`.
     pub async fn admit(self, tenant: &TenantName, bytes: usize) -> Result<Admission, NamespaceError> {
+        self.admit_with(tenant, bytes, 0).await
+    }
+
+    /// Admits a write that may take rights away. It can exceed the quota a little.
+    pub(crate) async fn admit_restriction(
+        self,
+        tenant: &TenantName,
+        bytes: usize,
+    ) -> Result<Admission, NamespaceError> {
+        self.admit_with(tenant, bytes, RESTRICTION_RESERVE).await
+    }
+
+    async fn admit_with(
+        self,
+        tenant: &TenantName,
+        bytes: usize,
+        reserve: u64,
+    ) -> Result<Admission, NamespaceError> {
         let bytes = bytes as u64;
         let Some(max) = self.0.quotas().metadata_limits(tenant).max_metadata_bytes.filter(|_| bytes > 0)
         else {
@@ -105,7 +125,9 @@ impl MetadataQuota<'_> {
         };
         let account = self.account(tenant);
         let mut measured = account.measured.lock().await;
-        let room = |measured: Option<Measurement>| max.saturating_sub(measured.map_or(0, |it| it.bytes));
+        let room = |measured: Option<Measurement>| {
+            max.saturating_add(reserve).saturating_sub(measured.map_or(0, |it| it.bytes))
+        };
         let is_recent = measured.is_some_and(|it| it.at.elapsed() < RECENT);
         let share = if is_recent { room(*measured) / RECENT_PART } else { 0 };
         if account.added_since(*measured) + bytes > share.max(max / UNMEASURED_PART).min(room(*measured)) {

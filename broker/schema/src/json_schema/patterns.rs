@@ -1,7 +1,7 @@
 //! Matches property names with the expressions of `patternProperties`, and charges a budget by their compiled size.
 
 use crate::avro::{Budget, Unreadable};
-use geminga_broker_catalog::with_ascii_classes;
+use geminga_broker_catalog::{case_folding_steps, with_ascii_classes};
 use regex::{Regex, RegexBuilder};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -13,6 +13,8 @@ const BYTES_PER_STEP: usize = 4;
 /// The steps for parsing one byte of an expression, and for looking up one Unicode class.
 const BYTE_STEPS: usize = 20;
 const CLASS_STEPS: usize = 2_000;
+/// Making this many characters ignore case costs one step.
+const FOLDINGS_PER_STEP: usize = 8;
 const CACHE_BYTES_MAX: usize = 32 << 10;
 
 struct Compiled {
@@ -49,6 +51,7 @@ fn compile(pattern: &str, budget: &mut Budget) -> Result<Option<Compiled>, Unrea
     let text = with_ascii_classes(pattern, "dw");
     for size in SIZES {
         budget.spend(size / BYTES_PER_STEP + pattern.len() * BYTE_STEPS + classes * CLASS_STEPS)?;
+        budget.spend(case_folding_steps(&text) / FOLDINGS_PER_STEP)?;
         match RegexBuilder::new(&text).size_limit(size).dfa_size_limit(CACHE_BYTES_MAX).build() {
             Ok(regex) => return Ok(Some(Compiled { regex, byte_steps: size / SIZES[0] })),
             Err(regex::Error::CompiledTooBig(_)) => {}
@@ -78,5 +81,6 @@ mod tests {
         };
         assert!(compiled(r"\w") > 1000);
         assert!(compiled(r"\pL") < 30);
+        assert_eq!(compiled(&r"(?i)[a-\x{10FFFF}]".repeat(15)), 0);
     }
 }

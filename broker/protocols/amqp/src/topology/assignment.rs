@@ -53,8 +53,11 @@ impl Changed<'_> {
         current: Option<Rank<'_>>,
         covers: impl Fn(&Compiled) -> bool,
     ) -> Option<Option<&Arc<Compiled>>> {
-        if current.is_some_and(|(_, name)| name == self.name) {
-            return Some(self.policies.find(covers));
+        if let Some(old) = current.filter(|(_, name)| *name == self.name) {
+            // The other policies above the old one are known not to match.
+            return Some(
+                self.policies.find(|it| (it.policy.name == self.name || it.rank() > old) && covers(it)),
+            );
         }
         self.new.as_ref().filter(|new| current.is_none_or(|rank| new.rank() < rank) && covers(new)).map(Some)
     }

@@ -5,13 +5,15 @@ use super::rows::{Policy, Queue};
 use crate::error::Exception;
 use crate::wire::{Arguments, Table, Value};
 use QueueType::{Classic, Quorum, Stream};
-use geminga_broker_catalog::NamePattern;
+use geminga_broker_catalog::{NamePattern, NamePatternError};
 use geminga_common::tenant_pool::CpuBudget;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// Every declaration is matched against all of them.
 const POLICIES_MAX: usize = 1000;
+/// The highest sum of the weights of their patterns. It bounds their memory.
+const WEIGHT_MAX: usize = 100_000;
 const ALTERNATE: &str = "alternate-exchange";
 const TARGETS: [&str; 6] = ["all", "queues", "exchanges", "classic_queues", "quorum_queues", "streams"];
 const ALL: &[QueueType] = &[Classic, Quorum, Stream];
@@ -86,9 +88,7 @@ impl Policy {
                 .all(|(key, _)| types_of(key).is_some_and(|it| it.contains(&kind)))
     }
 
-    fn check(&self) -> Result<(), Exception> {
-        NamePattern::new(&self.pattern, self.classes)
-            .map_err(|error| Exception::precondition(error.to_string()))?;
+    fn check_definition(&self) -> Result<(), Exception> {
         if !TARGETS.contains(&&*self.apply_to) || self.definition.is_empty() {
             return Err(Exception::precondition(format!(
                 "a policy needs a definition, and applies to one of {}",
@@ -198,7 +198,13 @@ impl Policies {
                 "a virtual host has at most {POLICIES_MAX} policies"
             )));
         }
-        new.check()
+        let refusal = |error: NamePatternError| Exception::precondition(error.to_string());
+        let added = NamePattern::new(&new.pattern, new.classes).map_err(refusal)?.weight();
+        let replaced = self.sorted.iter().find(|it| it.policy.name == new.name).map_or(0, |it| it.weight());
+        if added > replaced && self.weight + added - replaced > WEIGHT_MAX {
+            return Err(refusal(NamePatternError::PoliciesTooHeavy(WEIGHT_MAX)));
+        }
+        new.check_definition()
     }
 
     /// Replaces any policy of the same name.

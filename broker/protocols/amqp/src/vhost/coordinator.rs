@@ -1,11 +1,12 @@
 //! The task that owns the topology of a virtual host: it stores changes, sends them to followers, and grants leases.
 
 use super::link::{Hello, LEASE, ToCoordinator, ToFollower, shard_of};
+use super::quota_check::QuotaCheck;
 use crate::error::Exception;
 use crate::topology::{Change, DECLARATION_KINDS, Request, Row, Topology, plan};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_catalog::{Admission, Changes, NamePatternError, NamespaceError};
+use geminga_broker_catalog::{Changes, NamePatternError};
 use geminga_broker_core::rpc::{Sender, Stream};
 use geminga_broker_core::state_table::{Charged, Coordinator, Idle, Shard, StateTable};
 use geminga_broker_core::table::{Rows, Table};
@@ -119,8 +120,7 @@ struct Task {
     followers: BTreeMap<u64, Follower>,
     /// Applied to `topology`, and not yet stored.
     changes: Vec<Change>,
-    /// The room that they have in the tenant's quota.
-    admitted: Vec<Admission>,
+    quota: QuotaCheck,
     /// Each answer waits until its version is settled. Followers limit their requests in flight.
     answers: VecDeque<(u64, Sender<ToFollower>, Result<(), Exception>)>,
 }
@@ -153,7 +153,7 @@ impl Task {
             with_delays,
             is_settled: false,
             changes: Vec::new(),
-            admitted: Vec::new(),
+            quota: QuotaCheck::default(),
             answers: VecDeque::new(),
         };
         let ((sender, events), is_idle) = (mpsc::channel(MAILBOX), Arc::<AtomicBool>::default());
@@ -176,7 +176,10 @@ impl Task {
         let built = if Topology::is_cheap_to_build(&rows) {
             Ok(Topology::new(rows))
         } else {
-            self.core.tenant_pool().run(self.shard.id().namespace.tenant(), || Topology::new(rows)).await
+            self.core
+                .tenant_pool()
+                .run_for_routing(self.shard.id().namespace.tenant(), || Topology::new(rows))
+                .await
         };
         let Ok(topology) = built else { return TopicError::NotReady };
         self.topology = topology;
@@ -232,7 +235,7 @@ impl Task {
                 .write(self.changes.iter().map(Change::encode).chain([(FENCE_KEY, None)]).collect())
                 .await?;
         }
-        self.admitted.clear();
+        self.quota.end_step();
         if !self.changes.is_empty() {
             (self.version, self.is_settled) = (self.version + 1, false);
             self.with_delays.extend((self.topology.delayed > 0).then(|| self.shard.id().namespace.clone()));
@@ -263,19 +266,20 @@ impl Task {
             Ok(changes) => changes,
             Err(refusal) => return Ok(Err(refusal)),
         };
+        // A refusal must leave nothing behind.
+        let may_refuse = changes.len() == 1;
         for change in changes {
             if self.topology.is_cheap(&change) {
                 self.change(change);
                 continue;
             }
-            // An addition is the only change of its request, so a refusal leaves nothing behind.
-            let may_refuse = matches!(change, Change::Add(_));
             let matching = self.topology.matching(change.clone());
             let job = move || {
                 let budget = if may_refuse { CpuBudget::start() } else { CpuBudget::unlimited() };
                 Some(matching.run(&budget)).filter(|_| !budget.is_spent())
             };
-            let matched = self.core.tenant_pool().run(self.shard.id().namespace.tenant(), job).await;
+            let matched =
+                self.core.tenant_pool().run_for_routing(self.shard.id().namespace.tenant(), job).await;
             let Some(matched) = matched.map_err(|_| TopicError::NotReady)? else {
                 return Ok(Err(Exception::precondition(NamePatternError::TooSlow.to_string())));
             };
@@ -294,15 +298,12 @@ impl Task {
                 "the virtual host has too many exchanges, queues and bindings",
             ));
         }
-        let tenant = self.shard.id().namespace.tenant();
-        match self.core.catalog().metadata_quota().admit(tenant, added.added_bytes()).await {
-            Ok(room) => self.admitted.push(room),
-            Err(NamespaceError::TenantLimit(limit)) => {
-                return Err(Exception::precondition(limit.to_string()));
-            }
-            // Declarations do not depend on the metadata store, so they go on while it is unavailable.
-            Err(error) => tracing::debug!(%tenant, %error, "cannot check the quota for metadata"),
-        }
+        let catalog = self.core.catalog().clone();
+        let tenant = self.shard.id().namespace.tenant().clone();
+        let bytes = added.added_bytes();
+        let check = Box::pin(async move { catalog.metadata_quota().admit(&tenant, bytes).await });
+        let admitted = self.quota.admit(self.core.tasks(), check).await;
+        admitted.map_err(|limit| Exception::precondition(limit.to_string()))?;
         Ok(changes)
     }
 

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `link` | the messages between coordinator and follower |
 //! | `coordinator` | the task that owns the shard |
+//! | `quota_check` | admits declarations within the tenant's quota |
 //! | `replica`, `follower` | a broker's copy, and its updates |
 //! | `host` | a virtual host with its queues |
 //! | `delays`, `due` | stores the messages of delayed exchanges; routes them when they are due |
@@ -21,6 +22,7 @@ mod follower;
 mod host;
 mod inlet;
 mod link;
+mod quota_check;
 mod registry;
 mod replica;
 

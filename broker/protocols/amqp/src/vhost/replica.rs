@@ -48,7 +48,7 @@ impl Replica {
         loop {
             self.shared.has_job.notified().await;
             let Some((job, stream)) = self.channel.with(|follower, _| follower.take_job()) else { continue };
-            let Ok(update) = pool.run(tenant, job).await else { return };
+            let Ok(update) = pool.run_for_routing(tenant, job).await else { return };
             self.channel.with(|follower, requests| follower.resume(requests, update, stream));
         }
     }
