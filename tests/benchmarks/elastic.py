@@ -66,6 +66,12 @@ def at_least(what: str, value: float, limit: float, unit: str, notes: str) -> Ro
     return Row(what, f"{value:.0f}{unit}", f"≥ {limit:g}{unit}", value >= limit, notes)
 
 
+def print_table(rows: list[Row]) -> None:
+    print("| | Measured | Target | Met | Notes |\n|---|---|---|---|---|")
+    for row in rows:
+        print(f"| {row.what} | {row.measured} | {row.target} | {'yes' if row.met else '**no**'} | {row.notes} |")
+
+
 def log(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S', time.gmtime())} {text}", file=sys.stderr, flush=True)
 
@@ -344,9 +350,7 @@ def main() -> None:
             traceback.print_exc()
             rows.append(Row(f"Part `{part}`", "failed", "", False, repr(error)[:200]))
             failed = True
-    print("| | Measured | Target | Met | Notes |\n|---|---|---|---|---|")
-    for row in rows:
-        print(f"| {row.what} | {row.measured} | {row.target} | {'yes' if row.met else '**no**'} | {row.notes} |")
+    print_table(rows)
     if not (args.keep or failed):
         shutil.rmtree(directory)
     sys.exit(int(failed))

@@ -32,7 +32,7 @@ from harness import tools
 from harness.rest import metric
 from harness.server import Server
 
-from .elastic import Row, at_most, log
+from .elastic import Row, at_most, log, print_table
 
 TOPIC = "persistent://public/default/benchmark"
 TOPIC_PATH = TOPIC.replace("://", "/")
@@ -272,9 +272,7 @@ def main() -> None:
             traceback.print_exc()
             rows.append(Row(f"Part `{part}`", "failed", "", False, repr(error)[:200]))
             failed = True
-    print("| | Measured | Target | Met | Notes |\n|---|---|---|---|---|")
-    for row in rows:
-        print(f"| {row.what} | {row.measured} | {row.target} | {'yes' if row.met else '**no**'} | {row.notes} |")
+    print_table(rows)
     if not failed:
         shutil.rmtree(directory)
     sys.exit(int(failed))

@@ -20,7 +20,7 @@ from clients.java_program import TIMEOUT_S, JavaProgram
 from harness.processes import scratch
 from harness.rest import Admin
 
-from .elastic import Row, at_most, log
+from .elastic import Row, at_most, log, print_table
 from .features import TOPIC, WORKLOADS, Benchmark
 
 Measurement = Callable[[], float]
@@ -116,9 +116,7 @@ def main() -> None:
     with scratch("geminga-transactions-benchmark.") as directory:
         rows = [transactions(args, directory)] if args.pulsar else []
         rows += plain(args, directory) if args.baseline else []
-    print("| | Measured | Target | Met | Notes |\n|---|---|---|---|---|")
-    for row in rows:
-        print(f"| {row.what} | {row.measured} | {row.target} | {'yes' if row.met else '**no**'} | {row.notes} |")
+    print_table(rows)
 
 
 if __name__ == "__main__":
