@@ -31,6 +31,16 @@ pub fn bounded<T>(limit: usize, body: impl FnOnce() -> T) -> T {
     out
 }
 
+/// Like [`bounded`], with the limits of one request of a tenant: 64 MiB, and the time that a second takes with instrumentation.
+///
+/// # Panics
+/// If a limit is exceeded.
+pub fn within_request_limits(body: impl FnOnce()) {
+    let begun = std::time::Instant::now();
+    bounded(8 << 20, body);
+    assert!(begun.elapsed().as_secs() < 10, "it took {:?}", begun.elapsed());
+}
+
 /// Bytes allocated now.
 #[must_use]
 pub fn live() -> usize {

@@ -9,6 +9,8 @@
 //! | [`amqp`] | AMQP frames, field tables and stored entries |
 //! | [`nsq`] | NSQ commands and their bodies |
 //! | [`rocketmq`] | RocketMQ's Remoting frames and messages |
+//! | [`schemas`] | schemas of all formats, their comparison, and values |
+//! | [`patterns`] | RabbitMQ's patterns, topic patterns and filters |
 //! | [`names`] | tenants, namespaces, topics, subscriptions, bundles, percent-encoding and metadata keys |
 //! | [`session`] | connections with valid and invalid traffic to an in-process broker |
 //! | [`formats`] | the bookie's disk formats: journal batches, segments, footers, rows and identity |
@@ -30,9 +32,11 @@ pub mod mqtt;
 pub mod names;
 pub mod nsq;
 pub mod objects;
+pub mod patterns;
 pub mod records;
 pub mod rocketmq;
 pub mod rpc;
+pub mod schemas;
 pub mod seed;
 pub mod session;
 pub mod store;

@@ -54,6 +54,8 @@ pub fn write(corpus: &Path) {
         ("amqp", crate::amqp::seeds()),
         ("nsq", crate::nsq::seeds()),
         ("rocketmq", crate::rocketmq::seeds()),
+        ("schemas", crate::schemas::seeds()),
+        ("patterns", crate::patterns::seeds()),
         ("names", names()),
         ("records", records()),
         ("formats", formats()),
