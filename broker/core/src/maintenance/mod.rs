@@ -37,6 +37,7 @@ use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_catalog::{Changes, Deleted};
 use geminga_common::metadata::MetaError;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -126,9 +127,12 @@ pub(crate) fn start(
 }
 
 async fn follow_level(topics: Arc<Topics>, deleted: Arc<Changes<Deleted>>) {
-    side_ledgers::await_level(&topics).await;
+    side_ledgers::await_level(&topics, Level::EXTENDED_STATE).await;
     deletions::add_bundles(&topics, &deleted);
-    unloaded_topics::convert_records(&topics).await;
+    tokio::join!(
+        unloaded_topics::convert_records(&topics),
+        side_ledgers::await_level(&topics, Level::SUPPORTED)
+    );
 }
 
 async fn close_idle_cursor_logs(topics: Arc<Topics>) {

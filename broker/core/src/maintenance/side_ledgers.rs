@@ -28,9 +28,9 @@ pub(super) async fn delete_abandoned_ledgers(storage: Arc<Storage>, in_cluster: 
     }
 }
 
-/// Wakes the loaded topics once the cluster level lets them store their state.
-pub(super) async fn await_level(topics: &Topics) {
-    while topics.context.level.refresh(Level::SUPPORTED).await != Ok(true) {
+/// Wakes the loaded topics once the cluster has reached a level, which may let them store more of their state.
+pub(super) async fn await_level(topics: &Topics, level: Level) {
+    while topics.context.level.refresh(level).await != Ok(true) {
         tokio::time::sleep(PAUSE).await;
     }
     topics.loaded().iter().for_each(|topic| topic.policies_changed());
