@@ -10,6 +10,8 @@ use std::cmp::Ordering;
 const DEPTH_MAX: usize = 16;
 /// The most `LIKE` patterns, each of which may scan a whole property.
 const PATTERNS_MAX: usize = 32;
+/// The most `_` in one of them.
+const WILDCARDS_MAX: usize = 1024;
 
 type Parsed<T = Expression> = Result<T, FilterError>;
 
@@ -182,6 +184,9 @@ impl Parser {
                 '_' => part.push(None),
                 _ => part.push(Some(c)),
             }
+        }
+        if others.iter().flatten().chain(&first).filter(|it| it.is_none()).count() > WILDCARDS_MAX {
+            return self.fail("the LIKE pattern is too complex: it has more than 1024 underscores");
         }
         Ok(Like::new(first, others))
     }

@@ -71,7 +71,7 @@ fn invalid_expressions_are_refused_with_their_position() {
         ("NOT ".repeat(2000), "16 levels"),
         ("-".repeat(8000), "16 levels"),
         ("a".repeat(8193), "longer than"),
-        (format!("a LIKE '{}'", "_".repeat(8000)), "too complex"),
+        (format!("a LIKE '{}'", "_".repeat(1025)), "too complex"),
         (many(|n| format!("p{n} = 1")), "more than 32 properties"),
         (many(|n| format!("p LIKE '{n}'")), "more than 32 LIKE"),
     ];
