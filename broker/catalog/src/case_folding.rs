@@ -121,7 +121,11 @@ mod tests {
             (r"(?i)[[[^a]b]c]", 2),
             (r"(a|(?si)[[a-\x{10FFFF}]--b])", 3),
         ] {
-            assert_eq!((case_folding_steps(pattern) + 5000) / ALL_CHARACTERS, visits, "{pattern}");
+            assert_eq!(
+                (case_folding_steps(pattern) + ALL_CHARACTERS / 2) / ALL_CHARACTERS,
+                visits,
+                "{pattern}"
+            );
         }
     }
 }

@@ -7,7 +7,7 @@
 use crate::TenantLimit;
 use crate::codec::DecodeError;
 use crate::creation::ResolveError;
-use crate::namespace_acls::ROLE_WEIGHT_MAX;
+use crate::name_pattern::ROLE_WEIGHT_MAX;
 use crate::partitioned::PARTITIONS_MAX;
 use geminga_common::error::Code;
 use geminga_common::metadata::MetaError;

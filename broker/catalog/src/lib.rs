@@ -18,7 +18,6 @@
 //! | `topic_directory` | the identity and settings of all topics of a namespace, in memory |
 //! | `topic_lists` | watches of a namespace's topic list, shared by all clients |
 //! | `record_cache` | in-memory copies of records, updated by watches and local writes |
-//! | `cas` | compare-and-set with retries |
 //! | `codec`, [`lenient_json`] | the versioned stored format; JSON parsing that is as lenient as Pulsar's |
 //!
 //! Records are JSON because they are small, change rarely, and operators read them during incidents. Each
@@ -27,7 +26,6 @@
 
 mod acl_grants;
 pub mod acls;
-mod cas;
 mod case_folding;
 mod changes;
 mod cleanup;

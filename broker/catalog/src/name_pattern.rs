@@ -12,6 +12,8 @@ const TEXT_BYTES_MAX: usize = 1024;
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 /// The highest [`NamePattern::weight`] of a new pattern.
 const WEIGHT_MAX: usize = 5_000;
+/// The highest sum of the weights of one role's AMQP patterns. Its connections match them on the threads that serve clients.
+pub(crate) const ROLE_WEIGHT_MAX: usize = 20_000;
 /// The weights of one character class, of one with thousands of members such as `\pL`, and of an automaton. The pattern
 /// and each of its lookarounds have an automaton.
 const CLASS_WEIGHT: usize = 4;
@@ -194,7 +196,7 @@ fn positions(expr: &Expr) -> usize {
             CLASS_WEIGHT * (1 + 4 * digits) + members + UNICODE_CLASS_WEIGHT * large.iter().sum::<usize>()
         }
         Expr::Repeat { child, lo, hi, .. } => {
-            positions(child).saturating_mul(if *hi == usize::MAX { lo.saturating_add(1) } else { *hi })
+            positions(child).saturating_mul(if *hi == usize::MAX { (*lo).max(1) } else { *hi })
         }
         // Calls are expanded when they are compiled, and can double the size at each level.
         Expr::SubroutineCall(_) | Expr::Absent(_) => usize::MAX / 2,

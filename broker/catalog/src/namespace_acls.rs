@@ -2,12 +2,9 @@
 
 use crate::acls::{self, Acl, Acls, ResourceType};
 use crate::error::NamespaceError;
-use crate::name_pattern::{self, Classes, NamePattern};
+use crate::name_pattern::{self, Classes, NamePattern, ROLE_WEIGHT_MAX};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
-
-/// The highest sum of the weights of one role's AMQP patterns. Its connections match them on the threads that serve clients.
-pub(crate) const ROLE_WEIGHT_MAX: usize = 20_000;
 
 /// The pattern of an AMQP ACL. It is compiled at its first use, once for all connections.
 #[derive(Debug)]

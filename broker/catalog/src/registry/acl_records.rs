@@ -5,8 +5,8 @@
 //! removed only after its replacement was added.
 
 use super::Namespaces;
+use super::cas::ATTEMPTS;
 use crate::acls::Acl;
-use crate::cas::ATTEMPTS;
 use crate::codec::encode;
 use crate::error::NamespaceError;
 use crate::name_pattern::Classes;

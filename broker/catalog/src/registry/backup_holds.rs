@@ -1,7 +1,7 @@
 //! The holds of running backups. In a held namespace no ledger is trimmed, and no compaction starts by itself.
 
 use super::Namespaces;
-use crate::cas;
+use super::cas;
 use crate::codec::encode;
 use crate::error::NamespaceError;
 use geminga_common::metadata::{MetaError, Op, Txn};

@@ -1,7 +1,7 @@
 //! Creates the tenants and namespaces that every cluster has: `public/default` and `pulsar/system`.
 
 use super::Namespaces;
-use crate::cas::ATTEMPTS;
+use super::cas::ATTEMPTS;
 use crate::codec::encode;
 use crate::error::NamespaceError;
 use crate::policies::{Policies, Tenant};

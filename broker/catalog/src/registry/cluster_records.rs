@@ -1,7 +1,7 @@
 //! The other clusters, which share the record `cfg/clusters`, and the policies that name them.
 
 use super::Namespaces;
-use crate::cas::{self, Step};
+use super::cas::{self, Step};
 use crate::clusters::{ClusterNames, RemoteCluster};
 use crate::codec::{decode, encode};
 use crate::error::NamespaceError;

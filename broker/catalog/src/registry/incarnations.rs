@@ -1,8 +1,8 @@
 //! Keeps a new namespace or topic apart from the deleted ones of its name.
 
 use super::Namespaces;
+use super::cas::ATTEMPTS;
 use super::sweep::{self, Deleted, Sweeper};
-use crate::cas::ATTEMPTS;
 use crate::changes::{Changes, Feed};
 use crate::error::NamespaceError;
 use futures::future::{BoxFuture, try_join_all};

@@ -4,7 +4,7 @@
 //! user outlives its tenant. Deleting a user removes it from the tenant's administrators in the same transaction.
 
 use super::Namespaces;
-use crate::cas::{self, ATTEMPTS, Step};
+use super::cas::{self, ATTEMPTS, Step};
 use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::policies::Tenant;

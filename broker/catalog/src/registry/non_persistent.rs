@@ -4,7 +4,7 @@
 //! topic limits, and it lets the topic move to another broker. Partitions need none: their parent has one.
 
 use super::Namespaces;
-use crate::cas::{self, ATTEMPTS, Step};
+use super::cas::{self, ATTEMPTS, Step};
 use crate::codec::{decode, encode};
 use crate::creation::ResolveError;
 use crate::error::NamespaceError;

@@ -2,7 +2,7 @@
 //! change can be checked against all of them.
 
 use super::Namespaces;
-use crate::cas::{self, Step};
+use super::cas::{self, Step};
 use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use geminga_common::metadata::keys::Keys;

@@ -4,7 +4,7 @@
 //! of that record. So a group is never deleted while a namespace uses it.
 
 use super::Namespaces;
-use crate::cas::{self, ATTEMPTS};
+use super::cas::{self, ATTEMPTS};
 use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::lenient_json;

@@ -4,8 +4,8 @@
 //! from its keys, and keeps anyone else from creating it.
 
 use super::Namespaces;
+use super::cas;
 use super::sweep::Deleted;
-use crate::cas;
 use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::policies::Policies;

@@ -1,7 +1,7 @@
 //! Finds the secrets in the records of users and mirrors, and moves them to the current key.
 
 use super::Namespaces;
-use crate::cas::{self, Step};
+use super::cas::{self, Step};
 use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::secrets::{MissingKey, Secret, SecretKeys};

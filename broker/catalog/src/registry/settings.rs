@@ -2,7 +2,7 @@
 //! the default of a policy. All are stored in one record, `cfg/dynamic`, as a map from name to text.
 
 use super::Namespaces;
-use crate::cas::{self, Step};
+use super::cas::{self, Step};
 use crate::codec::{decode, encode};
 use crate::creation::AutoCreation;
 use crate::error::NamespaceError;

@@ -4,8 +4,8 @@
 //! so a late or repeated sweep cannot delete the state of a successor. The tombstone is removed last.
 
 use super::Namespaces;
+use super::cas::ATTEMPTS;
 use super::non_persistent::existence_key;
-use crate::cas::ATTEMPTS;
 use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::policies::Policies;

@@ -5,10 +5,10 @@
 //! gets its ledgers with its first message, so creating thousands of partitions takes one small write.
 
 use super::Namespaces;
+use super::cas::{self, ATTEMPTS, Step};
 use super::non_persistent::{NonPersistentRecords, existence_key};
 use super::sweep::Deleted;
 use crate::TenantLimit;
-use crate::cas::{self, ATTEMPTS, Step};
 use crate::codec::{decode, encode};
 use crate::creation::{AutoCreation, Metadata, ResolveError, check_load, resolve_metadata};
 use crate::error::NamespaceError;

@@ -1,8 +1,8 @@
 //! Compare-and-set on one metadata record, with retries and handling of unknown outcomes.
 
+use super::metadata_quota::{Admission, MetadataQuota};
 use crate::error::NamespaceError;
 use crate::record_cache::WriteResult;
-use crate::registry::metadata_quota::{Admission, MetadataQuota};
 use bytes::Bytes;
 use geminga_common::metadata::{MetaError, MetadataStore, Record, Txn, TxnOutcome};
 use geminga_common::names::TenantName;
