@@ -225,7 +225,7 @@ impl TopicListWatcher {
         topics_hash(self.matching.iter().map(TopicName::as_str))
     }
 
-    /// The topics that match. It has no budget, because a client cannot be told that an update is incomplete.
+    /// Returns the topics that match. There is no time limit, because the protocol cannot report an incomplete update.
     async fn select(&self, mut topics: Vec<TopicName>) -> Option<Vec<TopicName>> {
         let Some(tenant) = topics.first().map(|topic| topic.tenant().clone()) else { return Some(topics) };
         let pattern = self.pattern.clone();

@@ -20,7 +20,8 @@ pub(super) async fn serve(
     (commands, inbox): Commands,
     outlet: &Arc<Outlet>,
 ) -> Result<()> {
-    let (appender, topic) = (Box::pin(log.unindexed_appender(arrival)).await?, log.leased());
+    let appender = Box::pin(log.unindexed_appender(arrival)).await?;
+    let topic = log.leased();
     let (mut batch, mut is_indexed) = (Vec::new(), false);
     loop {
         inbox.take(&mut batch).await;

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// How long a reader that does not read keeps the message.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 
-/// The position that each reader was told, and when its hold ends.
+/// For each reader, the last message id that the broker sent it, and until when that message is kept.
 #[derive(Default)]
 pub(super) struct Announced(BTreeMap<SubscriptionName, (Position, Mono)>);
 

@@ -86,8 +86,9 @@ impl Intake {
             return Err(LogError::TooLarge);
         }
         let size = if needs_unsplit_row { row_size(&entry) } else { entry.len() };
+        let answers = self.answers.clone();
         // A duplicate is confirmed even if the topic now refuses new messages.
-        let (answers, appender) = (self.answers.clone(), self.prepare(&partition, size, arrival).await);
+        let appender = self.prepare(&partition, size, arrival).await;
         loop {
             let settled = partition.settled.notified();
             let admission = partition.state.lock().admit(shard, &summary, &entry, appender.as_ref().err())?;
