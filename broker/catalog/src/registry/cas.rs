@@ -1,11 +1,13 @@
 //! Compare-and-set on one metadata record, with retries and handling of unknown outcomes.
 
 use super::metadata_quota::{Admission, MetadataQuota};
+use crate::codec::encode;
 use crate::error::NamespaceError;
 use crate::record_cache::WriteResult;
 use bytes::Bytes;
-use geminga_common::metadata::{MetaError, MetadataStore, Record, Txn, TxnOutcome};
+use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome};
 use geminga_common::names::TenantName;
+use serde::Serialize;
 
 /// Maximum attempts of a compare-and-set before it fails with a conflict.
 pub(crate) const ATTEMPTS: usize = 32;
@@ -16,6 +18,19 @@ pub(crate) enum Step {
     Write(Txn, Option<Bytes>),
     /// Leave the record as it is.
     Unchanged,
+}
+
+impl Step {
+    /// Stores `value` if the record is still as it was `found`.
+    pub(crate) fn replace(key: &str, found: Option<&Record>, value: &impl Serialize) -> Self {
+        let unchanged = match found {
+            Some(found) => Compare::ModRevision(key.to_owned(), found.mod_revision),
+            None => Compare::Absent(key.to_owned()),
+        };
+        let value = encode(value);
+        let txn = Txn { compares: vec![unchanged], ops: vec![Op::put(key.to_owned(), value.clone())] };
+        Self::Write(txn, Some(value))
+    }
 }
 
 /// Reads the record, passes it to `decide` and commits the resulting transaction. Retries on a conflict,

@@ -3,10 +3,10 @@
 use super::Namespaces;
 use super::cas::{self, Step};
 use crate::clusters::{ClusterNames, RemoteCluster};
-use crate::codec::{decode, encode};
+use crate::codec::decode;
 use crate::error::NamespaceError;
+use geminga_common::metadata::MetaError;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, Op, Txn};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -102,14 +102,10 @@ impl<'a> ClusterRecords<'a> {
     ) -> Result<bool, NamespaceError> {
         let (key, mut is_changed) = (Self::key(self.0.keys()), false);
         let applied = cas::update(self.0.store(), &key, &mut |found| {
-            let (mut clusters, unchanged) = match found {
-                Some(found) => (decode(&found.value)?, Compare::ModRevision(key.clone(), found.mod_revision)),
-                None => (RemoteClusters::new(), Compare::Absent(key.clone())),
-            };
+            let stored = found.as_ref().map(|found| decode(&found.value)).transpose()?;
+            let mut clusters: RemoteClusters = stored.unwrap_or_default();
             is_changed = change(&mut clusters);
-            let value = encode(&clusters);
-            let txn = Txn { compares: vec![unchanged], ops: vec![Op::put(key.clone(), value.clone())] };
-            Ok(if is_changed { Step::Write(txn, Some(value)) } else { Step::Unchanged })
+            Ok(if is_changed { Step::replace(&key, found.as_ref(), &clusters) } else { Step::Unchanged })
         })
         .await?;
         self.0.caches().clusters.apply(&key, applied);

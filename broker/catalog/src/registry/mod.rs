@@ -297,10 +297,8 @@ impl Namespaces {
         let key = self.keys().tenant(tenant);
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
-            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
             let has_default_quota = decode::<Tenant>(&found.value)?.has_default_quota;
-            let value = encode(&Tenant { has_default_quota, ..record.clone() });
-            Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
+            Ok(Step::replace(&key, Some(&found), &Tenant { has_default_quota, ..record.clone() }))
         })
         .await?;
         self.caches().tenants.apply(&key, applied);
@@ -481,12 +479,7 @@ impl Namespaces {
                 let before: Policies = decode(&found.value)?;
                 let mut after = before.clone();
                 change(&mut after)?;
-                if after == before {
-                    return Ok(Step::Unchanged);
-                }
-                let value = encode(&after);
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
+                Ok(if after == before { Step::Unchanged } else { Step::replace(&key, Some(&found), &after) })
             })
             .await?;
             self.caches().namespaces.apply(&key, applied);

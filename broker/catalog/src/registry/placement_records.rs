@@ -3,10 +3,9 @@
 
 use super::Namespaces;
 use super::cas::{self, Step};
-use crate::codec::{decode, encode};
+use crate::codec::decode;
 use crate::error::NamespaceError;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, Op, Txn};
 use geminga_common::names::NamespaceName;
 use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
@@ -93,17 +92,10 @@ impl PlacementRecords<'_> {
     ) -> Result<Result<(), E>, NamespaceError> {
         let (key, mut outcome) = (Self::key(self.0.keys()), Ok(()));
         let applied = cas::update(self.0.store(), &key, &mut |found| {
-            let (mut policies, unchanged) = match found {
-                Some(found) => (decode(&found.value)?, Compare::ModRevision(key.clone(), found.mod_revision)),
-                None => (PlacementPolicies::default(), Compare::Absent(key.clone())),
-            };
+            let stored = found.as_ref().map(|found| decode(&found.value)).transpose()?;
+            let mut policies: PlacementPolicies = stored.unwrap_or_default();
             outcome = change(&mut policies);
-            if outcome.is_err() {
-                return Ok(Step::Unchanged);
-            }
-            let value = encode(&policies);
-            let txn = Txn { compares: vec![unchanged], ops: vec![Op::put(key.clone(), value.clone())] };
-            Ok(Step::Write(txn, Some(value)))
+            Ok(if outcome.is_ok() { Step::replace(&key, found.as_ref(), &policies) } else { Step::Unchanged })
         })
         .await?;
         self.0.caches().placement.apply(&key, applied);
