@@ -11,7 +11,7 @@ use geminga_common::low_priority::Stopped;
 use geminga_common::metadata::{MetaError, WatchEvent, WatchStream, list_all_keys};
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::{OnFailure, TaskGroup};
-use geminga_common::tenant_pool::TenantPool;
+use geminga_common::tenant_pool::{CpuBudget, TenantPool};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -225,15 +225,26 @@ impl TopicListWatcher {
         topics_hash(self.matching.iter().map(TopicName::as_str))
     }
 
-    /// Returns the topics that match. There is no time limit, because the protocol cannot report an incomplete update.
-    async fn select(&self, mut topics: Vec<TopicName>) -> Option<Vec<TopicName>> {
-        let Some(tenant) = topics.first().map(|topic| topic.tenant().clone()) else { return Some(topics) };
-        let pattern = self.pattern.clone();
-        let search = move || {
-            topics.retain(|topic| pattern.matches(topic));
-            topics
-        };
-        self.pool.run(&tenant, search).await.ok()
+    /// Returns the topics that match. The protocol cannot report an incomplete update, so a slow search continues in the
+    /// tenant's next turn.
+    async fn select(&self, topics: Vec<TopicName>) -> Option<Vec<TopicName>> {
+        let mut unchecked = topics.into_iter();
+        let mut matching = Vec::new();
+        while let Some(next) = unchecked.as_slice().first() {
+            let tenant = next.tenant().clone();
+            let pattern = self.pattern.clone();
+            let search = move || {
+                let budget = CpuBudget::start();
+                while budget.allows_more()
+                    && let Some(topic) = unchecked.next()
+                {
+                    matching.extend(Some(topic).filter(|topic| pattern.matches(topic)));
+                }
+                (unchecked, matching)
+            };
+            (unchecked, matching) = self.pool.run(&tenant, search).await.ok()?;
+        }
+        Some(matching)
     }
 
     /// Waits until the matching topics change. Returns `None` when the broker stops.
