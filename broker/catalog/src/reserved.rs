@@ -28,6 +28,12 @@ pub const DELAYED_TOPIC: &str = "__amqp-delayed";
 /// may use it.
 pub const TIMER_TOPIC: &str = "__rocketmq-timers";
 
+/// With a group's name, the topic of the messages that a RocketMQ group receives again.
+pub const RETRY_PREFIX: &str = "%RETRY%";
+
+/// With a group's name, the topic of a RocketMQ group's dead letters.
+pub const DEAD_LETTER_PREFIX: &str = "%DLQ%";
+
 /// The subscription of an AMQP queue. It never expires.
 pub const AMQP_SUBSCRIPTION: &str = "__amqp";
 
@@ -51,6 +57,13 @@ pub const QUEUE_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION];
 #[must_use]
 pub fn holds_waiting_messages(topic: &TopicName) -> bool {
     [HALF_MESSAGE_TOPIC, DELAYED_TOPIC, TIMER_TOPIC].contains(&topic.base_local())
+}
+
+/// Whether the broker creates a topic when a consumer fails a message. Without it, the consumer's group could not continue.
+#[must_use]
+pub fn holds_failed_messages(topic: &TopicName) -> bool {
+    let name = topic.base_local();
+    name.starts_with(RETRY_PREFIX) || name.starts_with(DEAD_LETTER_PREFIX) || name == TIMER_TOPIC
 }
 
 /// Deleting the subscription of this name deletes the compacted view, as in Pulsar.

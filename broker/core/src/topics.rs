@@ -386,8 +386,7 @@ impl Topics {
                 Ok(ledger) => return Ok(ledger),
                 Err(ml::OpenError::NotFound | ml::OpenError::CreationLost) if create => {
                     if name.partition_index().is_none() && reservation.is_none() {
-                        reservation =
-                            namespaces.reserve_topics(name.namespace(), 1).await.map_err(refusal)?;
+                        reservation = namespaces.reserve_topics(name, 1).await.map_err(refusal)?;
                     }
                     let guard = namespaces.topic_creation_guard(name).await.map_err(refusal)?;
                     mode = ml::CreateMode::CreateIfMissing(Default::default(), guard);

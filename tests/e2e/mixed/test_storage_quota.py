@@ -103,6 +103,37 @@ def test_dead_letters_of_a_queue_in_memory_stop_at_twice_the_quota(server: Serve
         channel.await_depth(dead, 5)
 
 
+def test_a_dead_letter_in_a_loop_stops_at_twice_the_quota(server: Server) -> None:
+    _, namespace = server.tenant_with_quota(maxStorageBytes=100_000)
+    with Amqp(server.address_of("amqp")) as amqp:
+        channel = amqp.channel(virtual_host=namespace)
+        exchange = channel.exchange("fanout")
+        copies = channel.bound(exchange)
+        loop = channel.queue(x_dead_letter_exchange=exchange)
+        channel.queue_bind(loop, exchange)
+        channel.publish(loop, bytes(60_000))
+        for number in range(1, 12):
+            channel.basic_reject(channel.get(loop).tag, requeue=False)
+            channel.await_depth(copies, min(number, 10))
+        time.sleep(1)
+        assert channel.depth(copies) == 10
+        server.rest("POST", f"tenants/{namespace.split('/')[0]}/quota", {"maxStorageBytes": 10_000_000})
+        channel.await_depth(copies, 11)
+
+
+def test_topics_for_dead_letters_have_a_reserve_above_the_topic_limit(server: Server) -> None:
+    _, namespace = server.tenant_with_quota(maxTopics=1)
+    with Client(server.address_of("rocketmq"), namespace=namespace) as client:
+        client.send("orders", b"dead")
+        consumer = client.consumer("orders", "group")
+        consumer.dead_letter(*consumer.receive(1))
+        assert bodies(client.consumer("%DLQ%group", "inspector").consume(1)) == [b"dead"]
+        server.rest("PUT", f"persistent/{namespace}/%25DLQ%25wide/partitions", 99)
+        for topic in ("%DLQ%other", "other"):
+            with pytest.raises(Refused, match="GM-3011"):
+                client.send(topic, b"new")
+
+
 def test_repeated_requests_to_send_a_message_back_stop_at_twice_the_quota(server: Server) -> None:
     server.rest("POST", "tenants/public/quota", {"maxStorageBytes": 100_000})
     topic, group = "orders", "group"

@@ -98,7 +98,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
         (Some(_), Some(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),
         (None, None) => {}
     }
-    match rest.namespaces.reserve_topics(topic.namespace(), 1).await {
+    match rest.namespaces.reserve_topics(topic, 1).await {
         // At the namespace's topic limit Pulsar answers 409 here, but 412 for a partitioned topic. The
         // creation itself checks the limit again.
         Err(error @ NamespaceError::TooManyTopics(_)) => return Err(RestError::conflict(error.to_string())),

@@ -41,7 +41,7 @@ impl NonPersistentRecords<'_> {
         if is_partition {
             return namespaces.topic_creation_guard(topic).await.map(drop);
         }
-        let _limit_guard = namespaces.reserve_topics(topic.namespace(), 1).await?;
+        let _limit_guard = namespaces.reserve_topics(topic, 1).await?;
         let (key, value) =
             (namespaces.keys().non_persistent(topic), encode(&NonPersistentTopic { keep: false }));
         for _ in 0..ATTEMPTS {

@@ -15,7 +15,7 @@ use crate::error::NamespaceError;
 use crate::listing::DomainMode;
 use crate::partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 use crate::record_cache::WriteResult;
-use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT};
+use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT, holds_failed_messages};
 use crate::topic_policies::TopicRecord;
 use futures::future::BoxFuture;
 use geminga_common::keyed_lock::KeyedGuard;
@@ -26,6 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Topics for failed messages may exceed a topic limit by the limit itself, and by at least this many.
+const RESERVED_TOPICS_MIN: u64 = 100;
 
 /// The deletion of a partitioned topic, in progress. Identifies the revision of the record that
 /// [`Namespaces::begin_deletion`] marked.
@@ -179,7 +181,7 @@ impl Namespaces {
             if partitions == 0 || partitions > PARTITIONS_MAX {
                 return Err(NamespaceError::PartitionCount(partitions));
             }
-            let _limit_guard = self.reserve_topics(topic.namespace(), partitions).await?;
+            let _limit_guard = self.reserve_topics(topic, partitions).await?;
             let (key, plain) = (self.keys().partitioned(topic), existence_key(self.keys(), topic));
             let settings = settings
                 .filter(|it| !it.is_empty())
@@ -223,7 +225,7 @@ impl Namespaces {
         let current = self.partition_count(topic).unwrap_or(wanted);
         let _limit_guard = match wanted.checked_sub(current) {
             None | Some(0) => None,
-            Some(more) => self.reserve_topics(topic.namespace(), more).await?,
+            Some(more) => self.reserve_topics(topic, more).await?,
         };
         self.change_partitioned(topic, |record| {
             if wanted < record.partitions {
@@ -269,13 +271,7 @@ impl Namespaces {
                 }
                 let mut after = before.clone();
                 change(&mut after)?;
-                if after == before {
-                    return Ok(Step::Unchanged);
-                }
-                let value = encode(&after);
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-                Ok(Step::Write(txn, Some(value)))
+                Ok(if after == before { Step::Unchanged } else { Step::replace(&key, Some(&found), &after) })
             })
             .await?;
         self.caches().partitioned.apply(&key, applied);
@@ -409,28 +405,33 @@ impl Namespaces {
         })
     }
 
-    /// Checks that the topic limits of the namespace and its tenant allow `more` new topics. Each partition
-    /// counts as one topic. Hold the returned guard until the topics are created. Returns `None` if there is
-    /// no limit.
+    /// Checks that the topic limits of the namespace and its tenant allow `topic` with `more` new partitions, or 1 if it
+    /// has none. Hold the returned guard until they are created. Returns `None` if there is no limit.
     ///
     /// # Errors
     /// The limit would be exceeded, the namespace does not exist or is being deleted, or a metadata error.
     pub fn reserve_topics<'a>(
         &'a self,
-        namespace: &'a NamespaceName,
+        topic: &'a TopicName,
         more: u32,
     ) -> BoxFuture<'a, Result<Option<KeyedGuard>, NamespaceError>> {
         Box::pin(async move {
+            let namespace = topic.namespace();
+            let exceeds = |count: usize, limit: u64| {
+                let reserve = if holds_failed_messages(topic) { limit.max(RESERVED_TOPICS_MIN) } else { 0 };
+                count as u64 > limit.saturating_add(reserve)
+            };
             let limit = self.live_policies(namespace)?.max_topics_per_namespace;
             let limit = limit.unwrap_or_else(|| self.settings().get().topics_per_namespace_max);
-            let (limit, tenant) = (usize::try_from(limit).unwrap_or(0), namespace.tenant());
+            let limit = u64::try_from(limit).unwrap_or(0);
+            let tenant = namespace.tenant();
             let tenant_limit = self.quotas().of_tenant(tenant).max_topics;
             if limit == 0 && tenant_limit.is_none() {
                 return Ok(None);
             }
             let guard = self.inner.limit_locks.lock(tenant).await;
             let mut count = self.topics(namespace, DomainMode::All).await?.len() + more as usize;
-            if limit > 0 && count > limit {
+            if limit > 0 && exceeds(count, limit) {
                 return Err(NamespaceError::TooManyTopics(namespace.clone()));
             }
             let Some(max) = tenant_limit else { return Ok(Some(guard)) };
@@ -440,7 +441,7 @@ impl Namespaces {
                     topics => topics?.len(),
                 };
             }
-            if count as u64 > max.get() {
+            if exceeds(count, max.get()) {
                 return Err(NamespaceError::TenantLimit(TenantLimit::Topics(tenant.clone(), max.get())));
             }
             Ok(Some(guard))
@@ -543,17 +544,11 @@ impl Namespaces {
                 if record == before {
                     return Ok(Step::Unchanged);
                 }
-                let compare = match &found {
-                    Some(r) => Compare::ModRevision(key.clone(), r.mod_revision),
-                    None => Compare::Absent(key.clone()),
+                let Some(found) = found.as_ref().filter(|_| record.is_empty()) else {
+                    return Ok(Step::replace(&key, found.as_ref(), &record));
                 };
-                if record.is_empty() {
-                    let txn = Txn { compares: vec![compare], ops: vec![Op::delete(key.clone())] };
-                    return Ok(Step::Write(txn, None));
-                }
-                let value = encode(&record);
-                let txn = Txn { compares: vec![compare], ops: vec![Op::put(key.clone(), value.clone())] };
-                Ok(Step::Write(txn, Some(value)))
+                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+                Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
             })
             .await
             .map(|applied| {

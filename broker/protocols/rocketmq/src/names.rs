@@ -1,6 +1,7 @@
 //! Maps RocketMQ's topics and groups to topics and subscriptions.
 
 use crate::wire::{Code, Resource, Status};
+use geminga_broker_catalog::reserved::DEAD_LETTER_PREFIX;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 
 const TOPIC_BYTES_MAX: usize = 127;
@@ -43,7 +44,10 @@ pub(crate) fn group(name: &str) -> Result<SubscriptionName, Status> {
 
 /// The dead-letter topic of a group that consumes `topic`.
 pub(crate) fn dead_letters(topic: &Resource, group: &SubscriptionName) -> Resource {
-    Resource { resource_namespace: topic.resource_namespace.clone(), name: format!("%DLQ%{group}") }
+    Resource {
+        resource_namespace: topic.resource_namespace.clone(),
+        name: format!("{DEAD_LETTER_PREFIX}{group}"),
+    }
 }
 
 #[cfg(test)]

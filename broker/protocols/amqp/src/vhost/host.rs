@@ -4,7 +4,7 @@ use super::delays::Delays;
 use super::replica::Replica;
 use crate::bridge;
 use crate::error::{Exception, ReplyCode, described};
-use crate::format::{Death, Message, cycle_queues};
+use crate::format::{Death, Message, cycle_queues, last_death};
 use crate::metrics::Metrics;
 use crate::names::{SUBSCRIPTION, topic_of};
 use crate::topology::{BRIDGE, Owner, Queue, QueueEntry, Request, Routed, Targets, route};
@@ -30,6 +30,8 @@ use std::time::Duration;
 pub(super) const WAKE_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than a queue waits for its dead letters.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
+/// How often a dead letter may leave the same queue whatever its tenant stores. Each round of a loop stores a copy.
+const FREE_ROUNDS_MAX: i64 = 10;
 /// Longer than the coordinator keeps the exclusive queues of a broker that has left.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const UNLOCK_INTERVAL: Duration = Duration::from_millis(100);
@@ -199,11 +201,7 @@ impl Vhost {
             return Ok(());
         };
         let (must_arrive, mut sent) = (arguments.settings.keeps_dead_letters, Vec::new());
-        let arrival = if source.as_ref().is_some_and(|it| it.declared.is_stored()) {
-            Arrival::Moved
-        } else {
-            self.core.arrival_of_copy(self.namespace.tenant())
-        };
+        let is_stored = source.as_ref().is_some_and(|it| it.declared.is_stored());
         for DeadLetter { payload, reason, taken_by, .. } in letters.iter() {
             let death = Death {
                 queue,
@@ -216,7 +214,14 @@ impl Vhost {
                 &Message::decode(payload).ok_or_else(|| ReplyCode::InternalError.with("corrupt message"))?,
             );
             let message = Message::decode(&payload).unwrap_or_default();
-            let (targets, mut copies) = (self.route_stored(exchange, &message).await?, Vec::new());
+            let rounds = last_death(&message).and_then(|death| death.get("count")?.integer());
+            let arrival = if is_stored && rounds <= Some(FREE_ROUNDS_MAX) {
+                Arrival::Moved
+            } else {
+                self.core.arrival_of_copy(self.namespace.tenant())
+            };
+            let targets = self.route_stored(exchange, &message).await?;
+            let mut copies = Vec::new();
             let is_unroutable = must_arrive && targets.is_empty() && taken_by.is_empty();
             let headers = message.parsed_properties().headers();
             let is_new = |it: &Arc<QueueEntry>| {

@@ -67,7 +67,7 @@ async fn create(
         .with_replication_factor(factor)
         .with_configs(Some(topic_configs(inherited, &record).into_iter().map(describe).collect()));
     if validate_only {
-        admin.namespaces().reserve_topics(&cx.namespace, partitions).await?;
+        admin.namespaces().reserve_topics(&topic, partitions).await?;
         return Ok(result);
     }
     let stored = store(&admin, &topic, partitions, Some(admin.clock().wall_ms()), record);

@@ -107,7 +107,7 @@ async fn grow(cx: &Context, wanted: &CreatePartitionsTopic, validate_only: bool)
         ));
     }
     if validate_only {
-        admin.namespaces().reserve_topics(&cx.namespace, count - current).await?;
+        admin.namespaces().reserve_topics(&info.topic, count - current).await?;
         return Ok(());
     }
     cx.ports.topic_changes.grow(&cx.session, &info.topic, count).await.map_err(Refusal::of_status)

@@ -8,9 +8,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-pub(super) const RETRY_PREFIX: &str = "%RETRY%";
-pub(super) const DEAD_LETTER_PREFIX: &str = "%DLQ%";
-
 /// The selector of an expression whose type is `TAG`, `SQL92` or empty.
 pub(super) fn selector(kind: &str, expression: &str) -> Result<Option<String>> {
     ResponseCode::InvalidFilter

@@ -1,6 +1,6 @@
 //! Heartbeats, the members of groups, and queue locks.
 
-use super::consumer::{Consumer, Membership, RETRY_PREFIX, Subscription, selector};
+use super::consumer::{Consumer, Membership, Subscription, selector};
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::Command;
@@ -8,6 +8,7 @@ use super::topics::{BROKER_NAME, ensure_for_group};
 use crate::groups::{Answer, GroupLink, Queue, Request};
 use crate::names;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_catalog::reserved::RETRY_PREFIX;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Pulls, which read a queue from an offset. An offset is the index of a message in its partition.
 
-use super::consumer::{Consumer, RETRY_PREFIX, selector};
+use super::consumer::{Consumer, selector};
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::{Command, Fields};
@@ -11,6 +11,7 @@ use crate::client::{OpenReader, OpenTopic};
 use crate::message::{REAL_TOPIC, identified, property};
 use crate::metrics::Counter;
 use crate::validation::BATCH_MAX;
+use geminga_broker_catalog::reserved::RETRY_PREFIX;
 use geminga_broker_lease::{Delivery, Fetch, Fetched};
 use geminga_common::budget::Permit;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! Copies failed messages to their group's retry topic, and after the last attempt to its dead-letter topic.
 
-use super::consumer::{DEAD_LETTER_PREFIX, RETRY_PREFIX};
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::Command;
@@ -15,6 +14,7 @@ use crate::names;
 use crate::timers::Target;
 use futures::future::try_join_all;
 use geminga_broker_auth::TopicOperation;
+use geminga_broker_catalog::reserved::{DEAD_LETTER_PREFIX, RETRY_PREFIX};
 use geminga_broker_lease::{Delivery, Fetch, Message};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

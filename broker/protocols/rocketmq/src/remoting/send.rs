@@ -1,6 +1,5 @@
 //! Sends messages, and recalls timed ones.
 
-use super::consumer::RETRY_PREFIX;
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::Command;
@@ -13,6 +12,7 @@ use crate::client::OpenTopic;
 use crate::message::{ID, is_timed, property, set_property};
 use crate::metrics::Counter;
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
+use geminga_broker_catalog::reserved::RETRY_PREFIX;
 use geminga_broker_core::quota::Arrival;
 use geminga_broker_lease::Message;
 use geminga_common::rng::Rng;

@@ -1,12 +1,12 @@
 //! The name server's routes, and the creation of topics. A queue is a partition.
 
-use super::consumer::RETRY_PREFIX;
 use super::context::{Caller, Context};
 use super::error::{Refusal, ResponseCode, Result};
 use super::frame::Command;
 use crate::client::OpenTopic;
 use crate::settings::{APPEND_WHEN_DUE, MESSAGE_TYPE, Properties, TopicSettings};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_catalog::reserved::RETRY_PREFIX;
 use geminga_broker_catalog::{NamespaceError, PartitionedTopicMetadata, Retention, TopicRecord};
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Admin;
