@@ -124,6 +124,30 @@ pub enum Removal {
     Omit,
 }
 
+/// What an entry shows of its sequence ids.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UndeclaredIds {
+    /// Its messages can be read.
+    Plain {
+        /// The id of the first message.
+        first: i64,
+        /// The id of the last message.
+        last: i64,
+        /// A hash of the messages' key. `None` if they have several, so that their producer does not batch by key.
+        key: Option<u32>,
+    },
+    /// An encrypted batch, with a hash of the encrypted key. Each instance of a producer has another.
+    Encrypted(u32),
+}
+
+/// The new messages of a batch that repeats some. It still declares the sequence ids of the whole batch.
+pub struct Remainder {
+    /// Their batch.
+    pub payload: Bytes,
+    /// Their number.
+    pub messages: u32,
+}
+
 /// Parses the entries of one protocol.
 pub trait EntryFormat: Send + Sync {
     /// The `kind` in the header of this format's entries.
@@ -224,9 +248,19 @@ pub trait EntryFormat: Send + Sync {
         None
     }
 
-    /// The sequence id of the last of a batch's `count` messages, if the entry does not declare it. Like
-    /// [`Self::unpack`], it may decompress.
-    fn undeclared_last_id(&self, _payload: &Bytes, _count: u32) -> Option<i64> {
+    /// The sequence ids of an entry's `count` messages, if it does not declare both ends. Like [`Self::unpack`], it may
+    /// decompress.
+    fn undeclared_ids(&self, _payload: &Bytes, _count: u32) -> Option<UndeclaredIds> {
+        None
+    }
+
+    /// Builds a batch without its messages up to the last one that `is_stored` names. `None` if that is none or all.
+    fn without_stored(
+        &self,
+        _payload: &Bytes,
+        _count: u32,
+        _is_stored: &dyn Fn(i64) -> bool,
+    ) -> Option<Remainder> {
         None
     }
 
@@ -340,8 +374,8 @@ impl EntryFormats {
         self.of(Kind::Messages).ok()?.inspect(&payload.clone().into_bytes(), true)
     }
 
-    pub(crate) fn undeclared_last_id(&self, kind: Kind, payload: &Bytes, count: u32) -> Option<i64> {
-        self.of(kind).ok()?.undeclared_last_id(payload, count)
+    pub(crate) fn undeclared_ids(&self, kind: Kind, payload: &Bytes, count: u32) -> Option<UndeclaredIds> {
+        self.of(kind).ok()?.undeclared_ids(payload, count)
     }
 
     pub(crate) fn transaction(&self, read: &ReadEntry) -> Option<TransactionId> {

@@ -124,7 +124,7 @@ async fn a_batch_that_declares_only_its_first_id_is_stored_if_it_is_partly_new()
     let bench = start().await;
     // The first id, the number of messages, whether they are stored, and the last id after a crash.
     for (first, count, is_new, last) in
-        [(1, 10, true, 10), (1, 10, false, 10), (1, 20, true, 20), (1, 20, false, 20), (2, 2, true, 20)]
+        [(1, 10, true, 10), (1, 10, false, 10), (1, 20, true, 20), (1, 20, false, 20), (2, 2, false, 20)]
     {
         let (client, producer) = bench.producer("p").await;
         let batch = entry(&vec![pair("", "v"); count], metadata(first));

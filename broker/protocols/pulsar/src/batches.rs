@@ -1,7 +1,8 @@
 //! Unpacks and repacks Pulsar entries, for compaction, filters and deduplication.
 
 use bytes::{Bytes, BytesMut};
-use geminga_broker_core::format::{Message, Opaque, Removal};
+use geminga_broker_core::format::{Message, Opaque, Remainder, Removal, UndeclaredIds};
+use geminga_common::checksum::crc32c;
 use geminga_proto::compression::{compress, decompress};
 use geminga_proto::member_view::{COMPACTED_OUT, MemberView, PropertiesView};
 use geminga_proto::metadata_view::MetadataView;
@@ -104,16 +105,66 @@ pub(crate) fn unpack(
     Ok(())
 }
 
-/// Implements [`geminga_broker_core::format::EntryFormat::undeclared_last_id`].
-pub(crate) fn undeclared_last_id(payload: &Bytes, count: u32) -> Option<i64> {
+/// The key by which a client groups messages into batches.
+fn batching_key<'a>(ordering_key: Option<&'a [u8]>, partition_key: Option<&'a str>) -> &'a [u8] {
+    ordering_key.or(partition_key.map(str::as_bytes)).unwrap_or_default()
+}
+
+/// Implements [`geminga_broker_core::format::EntryFormat::undeclared_ids`].
+pub(crate) fn undeclared_ids(payload: &Bytes, count: u32) -> Option<UndeclaredIds> {
     let parts = parse_payload(payload.clone()).ok()?;
-    let view = MetadataView::parse(parts.metadata()).ok()?;
-    if count < 2 || view.highest_sequence_id.is_some() {
-        return None;
+    let view = MetadataView::parse(parts.metadata()).ok().filter(|it| it.highest_sequence_id.is_none())?;
+    if view.encryption_keys > 0 || !view.is_batch() {
+        let metadata = MessageMetadata::decode(parts.metadata()).ok()?;
+        if let Some(key) = metadata.encryption_keys.first().filter(|_| count > 1) {
+            return Some(UndeclaredIds::Encrypted(crc32c(&key.value)));
+        }
+        let key = crc32c(batching_key(metadata.ordering_key.as_deref(), view.partition_key));
+        let id = view.sequence_id as i64;
+        return Some(UndeclaredIds::Plain { first: id, last: id, key: Some(key) });
     }
     let plain = open(&parts, &view, count).ok()?;
-    let (_, last) = members(&plain, count).last()?;
-    metadata_of(&last)?.sequence_id.map(|id| id as i64)
+    let mut all = members(&plain, count).map(|(_, member)| member);
+    let first = all.next()?;
+    let mut has_one_key = true;
+    let last = all.inspect(|member| has_one_key &= member.key == first.key).last();
+    let last = metadata_of(last.as_ref().unwrap_or(&first))?;
+    let SingleMessageMetadata { sequence_id: first_id, ordering_key, .. } = metadata_of(&first)?;
+    let key = batching_key(ordering_key.as_deref(), first.key);
+    let is_of_one_key = (has_one_key || ordering_key.is_some() || last.ordering_key.is_some())
+        && key == batching_key(last.ordering_key.as_deref(), last.partition_key.as_deref());
+    Some(UndeclaredIds::Plain {
+        first: first_id? as i64,
+        last: last.sequence_id? as i64,
+        key: is_of_one_key.then(|| crc32c(key)),
+    })
+}
+
+/// Implements [`geminga_broker_core::format::EntryFormat::without_stored`].
+pub(crate) fn without_stored(
+    payload: &Bytes,
+    count: u32,
+    is_stored: &dyn Fn(i64) -> bool,
+) -> Option<Remainder> {
+    let parts = parse_payload(payload.clone()).ok()?;
+    let view = MetadataView::parse(parts.metadata()).ok()?;
+    let plain = open(&parts, &view, count).ok()?;
+    let ids = members(&plain, count).map(|(_, member)| metadata_of(&member)?.sequence_id);
+    let ids: Vec<_> = ids.collect::<Option<_>>()?;
+    let repeated = ids.iter().rposition(|id| is_stored(*id as i64)).filter(|at| at + 1 < ids.len())? + 1;
+    let metadata = MessageMetadata::decode(parts.metadata()).ok()?;
+    let kept = members(&plain, count).skip(repeated).flat_map(|(_, member)| member.encoded);
+    let messages = count - repeated as u32;
+    let payload = pack(metadata, view.compression, &Vec::from_iter(kept.copied()), messages).ok()?;
+    Some(Remainder { payload, messages })
+}
+
+fn pack(mut metadata: MessageMetadata, codec: i32, plain: &[u8], count: u32) -> Result<Bytes, Opaque> {
+    metadata.num_messages_in_batch = Some(count as i32);
+    metadata.uncompressed_size = Some(plain.len() as u32);
+    let mut out = BytesMut::new();
+    encode_payload(&metadata, &compress(codec, plain).map_err(malformed)?, &mut out);
+    Ok(out.freeze())
 }
 
 fn metadata_of(member: &MemberView<'_>) -> Option<SingleMessageMetadata> {
@@ -139,10 +190,10 @@ pub(crate) fn repack(
         }
         packed_count += 1;
     }
-    let mut metadata = MessageMetadata::decode(parts.metadata()).map_err(malformed)?;
-    (metadata.num_messages_in_batch, metadata.uncompressed_size) =
-        (Some(packed_count), Some(plain.len() as u32));
-    let mut out = BytesMut::new();
-    encode_payload(&metadata, &compress(view.compression, &plain).map_err(malformed)?, &mut out);
-    Ok(out.freeze())
+    pack(
+        MessageMetadata::decode(parts.metadata()).map_err(malformed)?,
+        view.compression,
+        &plain,
+        packed_count,
+    )
 }

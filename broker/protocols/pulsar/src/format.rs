@@ -4,7 +4,9 @@ use crate::{batches, conversion};
 use base64::Engine as _;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Removal};
+use geminga_broker_core::format::{
+    EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Remainder, Removal, UndeclaredIds,
+};
 use geminga_broker_core::replication::SourcePosition;
 use geminga_broker_core::topic::SequenceIds;
 use geminga_broker_dispatch::ChunkRef;
@@ -66,8 +68,17 @@ impl EntryFormat for PulsarFormat {
         Some((cluster.to_owned(), original))
     }
 
-    fn undeclared_last_id(&self, payload: &Bytes, count: u32) -> Option<i64> {
-        batches::undeclared_last_id(payload, count)
+    fn undeclared_ids(&self, payload: &Bytes, count: u32) -> Option<UndeclaredIds> {
+        batches::undeclared_ids(payload, count)
+    }
+
+    fn without_stored(
+        &self,
+        payload: &Bytes,
+        count: u32,
+        is_stored: &dyn Fn(i64) -> bool,
+    ) -> Option<Remainder> {
+        batches::without_stored(payload, count, is_stored)
     }
 
     fn decode(&self, payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {

@@ -3,7 +3,7 @@
 
 use super::Publisher;
 use super::producers::Producers;
-use super::sequences::{Progress, Sequences};
+use super::sequences::{Progress, Sent, Sequences};
 use crate::error::TopicError;
 use crate::format::EntryFormats;
 use crate::injected_bugs::{InjectedBug, active};
@@ -260,8 +260,17 @@ fn apply(mut sequences: Sequences, entries: &[ReadEntry], formats: &EntryFormats
         };
         let producer = sequences.producer(&name.into());
         let (header, payload) = (&entry.entry.header, &entry.entry.payload);
-        let in_batch = formats.undeclared_last_id(header.kind, payload, header.messages);
-        producer.stored.accept(sequence, in_batch, info.publish_ms, info.chunk);
+        let messages = header.messages;
+        // The remainder of a batch may be one message, and declares an earlier id.
+        let hides_ids = messages > 1 || Some(sequence) <= producer.stored.last();
+        let ids = hides_ids.then(|| formats.undeclared_ids(header.kind, payload, messages)).flatten();
+        producer.stored.accept(Sent {
+            sequence,
+            messages,
+            ids,
+            publish_ms: info.publish_ms,
+            chunk: info.chunk,
+        });
         producer.used_ms = entry.entry.header.timestamp_ms;
     }
     sequences

@@ -7,6 +7,7 @@ mod copies;
 mod deduplication;
 mod pending_sends;
 mod producers;
+mod repeats;
 mod send_policies;
 mod sequences;
 
@@ -392,21 +393,6 @@ impl Publisher {
     }
 
     /// Counts received messages in the stats and in the tenant's usage.
-    /// The bytes that deduplication must decompress to find the last sequence ids of the sends among `messages`.
-    pub(super) fn bytes_to_unpack(&self, topic: &TopicState, messages: &[super::message::Message]) -> usize {
-        let Some(_) = self.deduplication else { return 0 };
-        let sends = messages.iter().filter_map(|message| match message {
-            super::message::Message::Publish(publish) => Some(&publish.entries),
-            _ => None,
-        });
-        let undeclared = sends.flatten().filter(|entry| entry.messages > 1 && entry.ids.highest.is_none());
-        let expanded = |entry: &NewEntry| {
-            let bytes = topic.context.formats.inspect_new(&entry.payload)?.unpacked_bytes as usize;
-            (bytes > entry.payload.len()).then_some(bytes)
-        };
-        undeclared.filter_map(expanded).sum()
-    }
-
     fn count(&mut self, topic: &TopicState, amount: Amount, now: Mono) {
         self.counters.messages += amount.messages;
         self.counters.bytes += amount.bytes;
@@ -434,24 +420,18 @@ impl Publisher {
             .as_ref()
             .zip(self.deduplication.as_mut())
             .map(|(name, it)| (name, it.sequences.producer(name)));
-        for NewEntry { ids, messages, publish_ms, payload, chunk, is_delayed, .. } in entries {
-            let info = (is_delayed || (chunk && known.is_some()))
-                .then(|| topic.context.formats.inspect_new(&payload));
+        for mut entry in entries {
+            let ids = entry.ids;
+            let formats = &topic.context.formats;
+            let info = (entry.is_delayed || (entry.chunk && known.is_some()))
+                .then(|| formats.inspect_new(&entry.payload));
             let info = info.flatten().unwrap_or_default();
             if let Some((name, known)) = &mut known {
-                let look_up = || {
-                    topic.context.formats.undeclared_last_id(
-                        Kind::Messages,
-                        &payload.clone().into_bytes(),
-                        messages,
-                    )
-                };
                 let is_new = if are_copies {
-                    let source = topic.context.formats.source(Kind::Messages, &payload.clone().into_bytes());
+                    let source = formats.source(Kind::Messages, &entry.payload.clone().into_bytes());
                     source.is_none_or(|(_, position)| known.accepted.accept_copy(position))
                 } else {
-                    let in_batch = (messages > 1 && ids.highest.is_none()).then(look_up).flatten();
-                    known.accepted.accept(ids.last(), in_batch, publish_ms, info.chunk)
+                    repeats::accept(&mut known.accepted, formats, &mut entry, info.chunk)
                 };
                 if !is_new {
                     run.duplicates.push(ids);
@@ -469,6 +449,7 @@ impl Publisher {
                 run.delayed.push(DelayedSend { index: run.sends.len(), due_ms, key_hash: info.key_hash });
             }
             run.sends.push(ids);
+            let NewEntry { messages, publish_ms, payload, .. } = entry;
             self.appends_messages += u64::from(messages);
             self.appends.push(ml::Append { kind: Kind::Messages, payload, messages, publish_ms, gap: 0 });
         }

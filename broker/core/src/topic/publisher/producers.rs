@@ -104,6 +104,10 @@ impl Producers {
         self.waiting.len()
     }
 
+    pub(super) fn get(&self, key: ProducerKey) -> Option<&Producer> {
+        self.members.get(&key)
+    }
+
     pub(super) fn get_mut(&mut self, key: ProducerKey) -> Option<&mut Producer> {
         self.members.get_mut(&key)
     }

@@ -5,12 +5,14 @@
 //! | Field | Type | Meaning |
 //! |---|---|---|
 //! | 1, 2 | uint64 | the ledger and entry id of the first entry that the snapshot does not include |
-//! | 3 | repeated message | producers: 1 name, 2 last use (ms since 1970), 3 highest sequence id (optional), 4 unfinished chunked message (optional), 5 highest id found inside a batch (optional) |
+//! | 3 | repeated message | producers: 1 name, 2 last use (ms since 1970), 3 highest sequence id (optional), 4 unfinished chunked message (optional), 5 highest id found inside a batch (optional), 7 hash of that batch's key (optional), 8 last encrypted batch (optional), 9 publish time of the entry that declared field 3 (only if field 5 is higher) |
 //!
 //! An unfinished chunked message has 1 its sequence id, 2 its publish time and 3 the id of its last stored chunk.
+//! An encrypted batch has 1 the hash of its encrypted key and 2 its publish time.
 //! Under the name `pulsar.repl.<cluster>`, fields 3 and 5 are the ledger and entry id that the last copy has in
 //! that cluster, and the optional field 6 is the incarnation of the topic there.
 
+use crate::format::UndeclaredIds;
 use crate::replication::SourcePosition;
 use bytes::Bytes;
 use geminga_broker_catalog::clusters::is_replicator;
@@ -32,9 +34,14 @@ const FORGET_AFTER_MS: u64 = 6 * 3600 * 1000;
 pub(super) struct Progress {
     /// The highest sequence id that a complete message or a batch has declared.
     highest: Option<i64>,
+    /// The publish time of the last entry that declared a new id.
+    highest_ms: u64,
     /// The highest id inside the batches that declared only their first one. It does not replace `highest`,
     /// because key-based batches of such a client interleave: ids 1 and 4 can precede ids 2 and 3.
     in_batch: Option<i64>,
+    /// The hash of the key of the batch that has `in_batch`.
+    in_batch_key: Option<u32>,
+    encrypted: Option<Encrypted>,
     chunks: Option<Chunks>,
     /// For another cluster, the incarnation of its topic.
     incarnation: Option<NonZeroU64>,
@@ -49,6 +56,26 @@ struct Chunks {
     publish_ms: u64,
     #[prost(uint32, tag = "3")]
     last: u32,
+}
+
+/// The latest encrypted batch that has declared only its first id.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+struct Encrypted {
+    #[prost(fixed32, tag = "1")]
+    instance: u32,
+    #[prost(uint64, tag = "2")]
+    publish_ms: u64,
+}
+
+/// What decides whether an entry is new.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sent {
+    /// The highest id that it declares.
+    pub(super) sequence: i64,
+    pub(super) messages: u32,
+    pub(super) ids: Option<UndeclaredIds>,
+    pub(super) publish_ms: u64,
+    pub(super) chunk: Option<ChunkRef>,
 }
 
 impl Progress {
@@ -70,29 +97,75 @@ impl Progress {
         is_new
     }
 
-    /// Records an entry that declares the id `sequence`, and whose last message has the id `in_batch` if that
-    /// had to be looked up. Returns `false` if it is a duplicate.
+    /// Whether a message is known to be stored. The earlier messages of a batch that has it are then stored too, even if the
+    /// producer batches by key.
+    pub(super) fn has_stored(&self, id: i64) -> bool {
+        [self.highest, self.in_batch].contains(&Some(id))
+    }
+
+    /// Whether an id is above the declared ones, and not above those inside a batch. Its message's key then decides.
+    pub(super) fn is_undecided(&self, id: i64) -> bool {
+        self.highest < Some(id) && Some(id) <= self.in_batch
+    }
+
+    fn is_repeated(&self, Sent { sequence, ids, publish_ms, .. }: Sent) -> bool {
+        let is_old = Some(sequence) <= self.highest;
+        match ids {
+            None => is_old,
+            // Its last id is unknown, so only a batch that the same instance has built earlier is sure to be stored.
+            Some(UndeclaredIds::Encrypted(instance)) => {
+                is_old
+                    && self.encrypted.is_some_and(|it| it.instance == instance && publish_ms <= it.publish_ms)
+            }
+            Some(UndeclaredIds::Plain { last, key, .. }) => {
+                let is_in_order = key.is_none() || key == self.in_batch_key;
+                // A batch that was built later may start with stored messages and still have new ones.
+                let is_resent = is_old && publish_ms <= self.highest_ms;
+                let last = last.max(sequence);
+                Some(last) <= self.highest
+                    || (Some(last) <= self.in_batch && (is_resent || is_in_order || self.has_stored(last)))
+            }
+        }
+    }
+
+    fn complete(&mut self, Sent { sequence, messages, ids, publish_ms, .. }: Sent) {
+        if Some(sequence) > self.highest {
+            self.highest = Some(sequence);
+            self.highest_ms = publish_ms;
+        }
+        self.chunks = None;
+        match ids {
+            None => {}
+            Some(UndeclaredIds::Encrypted(instance)) => {
+                self.encrypted = Some(Encrypted { instance, publish_ms })
+            }
+            // No other batch can have a new id below the last one of this.
+            Some(UndeclaredIds::Plain { first, last, key })
+                if key.is_none()
+                    || (Some(first.saturating_sub(1)) <= self.highest
+                        && last.abs_diff(first) < messages.into()) =>
+            {
+                self.highest = self.highest.max(Some(last));
+            }
+            Some(UndeclaredIds::Plain { last, key, .. }) if Some(last) > self.in_batch => {
+                self.in_batch = Some(last);
+                self.in_batch_key = key;
+            }
+            Some(UndeclaredIds::Plain { .. }) => {}
+        }
+    }
+
+    /// Records an entry. Returns `false` if it is a duplicate.
     ///
     /// All chunks of a message have one sequence id. A repeated chunk also has the same publish time. A
     /// different time means that the application has started over, possibly with another message.
-    pub(super) fn accept(
-        &mut self,
-        sequence: i64,
-        in_batch: Option<i64>,
-        publish_ms: u64,
-        chunk: Option<ChunkRef>,
-    ) -> bool {
-        if Some(sequence) <= self.highest && in_batch <= self.last() {
+    pub(super) fn accept(&mut self, sent: Sent) -> bool {
+        if self.is_repeated(sent) {
             return false;
         }
+        let Sent { sequence, publish_ms, chunk, .. } = sent;
         match chunk.filter(|chunk| chunk.chunk_id < chunk.total - 1) {
-            None => {
-                *self = Self {
-                    highest: self.highest.max(Some(sequence)),
-                    in_batch: self.in_batch.max(in_batch),
-                    ..Self::default()
-                }
-            }
+            None => self.complete(sent),
             Some(chunk) => {
                 let is_same = |sent: &Chunks| (sent.sequence, sent.publish_ms) == (sequence, publish_ms);
                 if self.chunks.filter(is_same).is_some_and(|sent| chunk.chunk_id <= sent.last) {
@@ -140,6 +213,12 @@ struct StoredProducer {
     in_batch: Option<i64>,
     #[prost(uint64, tag = "6")]
     incarnation: u64,
+    #[prost(fixed32, optional, tag = "7")]
+    in_batch_key: Option<u32>,
+    #[prost(message, optional, tag = "8")]
+    encrypted: Option<Encrypted>,
+    #[prost(uint64, tag = "9")]
+    highest_ms: u64,
 }
 
 #[derive(Clone, Default)]
@@ -178,8 +257,12 @@ impl Sequences {
             StoredSnapshot { ledger: position.ledger.0, entry: position.entry.0, producers: Vec::new() };
         let (mut bytes, mut disconnected) = (32, 0);
         for (is_active, name, producer) in all {
-            let Producer { stored: Progress { highest, in_batch, chunks, incarnation }, used_ms, .. } =
-                producer;
+            let Producer {
+                stored:
+                    Progress { highest, highest_ms, in_batch, in_batch_key, encrypted, chunks, incarnation },
+                used_ms,
+                ..
+            } = producer;
             disconnected += usize::from(!is_active);
             if !is_active
                 && (disconnected > PRODUCERS_MAX || used_ms.saturating_add(FORGET_AFTER_MS) < now_ms)
@@ -187,8 +270,17 @@ impl Sequences {
                 break;
             }
             let incarnation = incarnation.map_or(0, NonZeroU64::get);
-            let stored =
-                StoredProducer { name: name.to_string(), used_ms, highest, in_batch, chunks, incarnation };
+            let stored = StoredProducer {
+                name: name.to_string(),
+                used_ms,
+                highest,
+                highest_ms: if in_batch > highest { highest_ms } else { 0 },
+                in_batch,
+                in_batch_key,
+                encrypted,
+                chunks,
+                incarnation,
+            };
             bytes += stored.encoded_len() + 4;
             snapshot.producers.extend((bytes <= ATTACHMENT_MAX).then_some(stored));
             self.0.insert(name, producer);
@@ -201,9 +293,26 @@ impl Sequences {
     pub(super) fn decode(snapshot: &[u8]) -> Option<(Self, Position)> {
         let stored = StoredSnapshot::decode(snapshot.strip_prefix(&[1])?).ok()?;
         let producers = stored.producers.into_iter().map(
-            |StoredProducer { name, used_ms, highest, in_batch, chunks, incarnation }| {
-                let progress =
-                    Progress { highest, in_batch, chunks, incarnation: NonZeroU64::new(incarnation) };
+            |StoredProducer {
+                 name,
+                 used_ms,
+                 highest,
+                 highest_ms,
+                 in_batch,
+                 in_batch_key,
+                 encrypted,
+                 chunks,
+                 incarnation,
+             }| {
+                let progress = Progress {
+                    highest,
+                    highest_ms,
+                    in_batch,
+                    in_batch_key,
+                    encrypted,
+                    chunks,
+                    incarnation: NonZeroU64::new(incarnation),
+                };
                 (name.into(), Producer { accepted: progress, stored: progress, used_ms })
             },
         );
@@ -221,7 +330,8 @@ mod tests {
     fn repeated_chunks_are_duplicates_unless_the_message_was_started_again() {
         let mut progress = Progress::default();
         let mut send = |publish_ms, chunk_id| {
-            progress.accept(7, None, publish_ms, Some(ChunkRef { uuid_hash: 0, chunk_id, total: 3 }))
+            let chunk = Some(ChunkRef { uuid_hash: 0, chunk_id, total: 3 });
+            progress.accept(Sent { sequence: 7, publish_ms, chunk, ..Sent::default() })
         };
         let resent = [send(100, 0), send(100, 1), send(100, 0), send(100, 1)];
         assert_eq!(resent, [true, true, false, false]);
@@ -230,11 +340,50 @@ mod tests {
     }
 
     #[test]
+    fn batches_of_different_keys_may_interleave_and_those_of_one_key_may_not() {
+        let mut progress = Progress::default();
+        let mut send = |first, last, key| {
+            let ids = Some(UndeclaredIds::Plain { first, last, key });
+            progress.accept(Sent { sequence: first, messages: 2, ids, ..Sent::default() })
+        };
+        let are_new =
+            [send(10, 40, Some(1)), send(20, 30, Some(1)), send(20, 30, None), send(15, 35, Some(2))];
+        assert_eq!(are_new, [true, false, false, true]);
+        assert_eq!([send(50, 70, None), send(55, 60, Some(2))], [true, false]);
+    }
+
+    #[test]
+    fn a_batch_of_one_key_that_starts_with_a_stored_id_is_dropped_only_if_it_was_built_earlier() {
+        let mut progress = Progress::default();
+        let mut send = |first, last, key, publish_ms| {
+            let ids = Some(UndeclaredIds::Plain { first, last, key: Some(key) });
+            progress.accept(Sent { sequence: first, messages: 2, ids, publish_ms, chunk: None })
+        };
+        let are_new = [send(1, 6, 1, 100), send(2, 5, 2, 101), send(3, 4, 3, 102), send(2, 5, 2, 101)];
+        assert_eq!(are_new, [true, true, true, false]);
+        assert_eq!([send(1, 11, 1, 200), send(2, 9, 2, 200)], [true, true]);
+    }
+
+    #[test]
+    fn an_encrypted_batch_is_dropped_only_if_its_producer_repeats_it() {
+        let mut progress = Progress::default();
+        let mut send = |sequence, instance, publish_ms| {
+            let ids = Some(UndeclaredIds::Encrypted(instance));
+            progress.accept(Sent { sequence, messages: 3, ids, publish_ms, chunk: None })
+        };
+        assert_eq!(
+            [send(0, 1, 100), send(3, 1, 101), send(0, 1, 100), send(3, 1, 101)],
+            [true, true, false, false]
+        );
+        assert_eq!([send(3, 1, 102), send(3, 2, 50)], [true, true]);
+    }
+
+    #[test]
     fn a_snapshot_has_a_stable_format_and_only_durable_progress() {
         let mut sequences = Sequences::default();
         let producer = sequences.producer(&"p".into());
-        producer.stored.accept(5, None, 0, None);
-        producer.accepted.accept(6, None, 0, None);
+        producer.stored.accept(Sent { sequence: 5, ..Sent::default() });
+        producer.accepted.accept(Sent { sequence: 6, ..Sent::default() });
         producer.used_ms = 9;
         let snapshot = sequences.snapshot(AT, 10, |_| false);
         assert_eq!(snapshot, [1, 8, 3, 16, 4, 26, 7, 10, 1, b'p', 16, 9, 24, 5][..]);
