@@ -4,17 +4,23 @@
 //! it, and removing a property widens it; with `additionalProperties: false` it is the reverse. As in Confluent's
 //! registry, a new required property counts as present if it has a default, `oneOf` is compared like `anyOf`, and
 //! conditions and formats are not compared.
+//!
+//! `unevaluatedProperties` and `unevaluatedItems` stand in for `additionalProperties` and for the schema of the
+//! remaining items. They leave out what the schema's parts and branches declare.
 
-use super::constraints::{conflict, types};
+use super::constraints::{conflict, has_type};
 use super::patterns::Patterns;
-use super::{JsonSchema, Node};
+use super::{JsonSchema, Node, TYPES};
 use crate::avro::{Budget, Unreadable};
 use crate::error::excerpt;
 use serde_json::Value;
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 
 /// The deepest recursion, which references can make deeper than the documents.
 const DEPTH_MAX: usize = 100;
+/// The steps for describing why an attempt has failed.
+const REFUSAL_STEPS: usize = 4;
 static ANYTHING: Value = Value::Bool(true);
 
 type Outcome = Result<(), Unreadable>;
@@ -60,12 +66,60 @@ impl<'a> Node<'a> {
         self.value[keyword].as_object().into_iter().flat_map(|all| all.keys())
     }
 
-    /// The schemas of the first items of an array, and that of the others.
-    fn items(self) -> (Vec<Self>, Self) {
-        match self.value["items"].is_array() {
-            true => (self.list("items"), self.child("additionalItems")),
-            false => (self.list("prefixItems"), self.child("items")),
+    /// The schemas of the first items of an array, and that of the others if it has one.
+    fn items(self) -> (Vec<Self>, Option<Self>) {
+        let (first, rest) = if self.value["items"].is_array() {
+            ("items", "additionalItems")
+        } else {
+            ("prefixItems", "items")
+        };
+        (self.list(first), self.get(rest))
+    }
+
+    fn get(self, keyword: &str) -> Option<Self> {
+        self.value.get(keyword).map(|it| self.with(it))
+    }
+}
+
+/// A schema and, if it has `keyword`, the schemas that apply to the same value: its parts, branches and targets.
+fn evaluating<'a>(
+    schemas: &'a JsonSchema,
+    schema: Node<'a>,
+    keyword: &str,
+    budget: &mut Budget,
+) -> Result<Vec<Node<'a>>, Unreadable> {
+    if schema.get(keyword).is_none() {
+        return Ok(vec![schema]);
+    }
+    let mut all = Vec::new();
+    let mut seen = HashSet::new();
+    let mut stack = vec![schema];
+    while let Some(node) = stack.pop() {
+        budget.spend(1)?;
+        if seen.insert(&raw const *node.value) {
+            all.push(node);
+            stack.extend(["allOf", "anyOf", "oneOf"].into_iter().flat_map(|it| node.list(it)));
+            stack.extend(["if", "then", "else"].into_iter().filter_map(|it| node.get(it)));
+            stack.extend(node.names("dependentSchemas").map(|it| node.child("dependentSchemas").child(it)));
+            stack.extend(schemas.resolve(node));
         }
+    }
+    Ok(all)
+}
+
+/// The schema of the items or properties that none of `evaluating` names. `own` finds it in one schema.
+fn remaining<'a>(
+    evaluating: &[Node<'a>],
+    keyword: &str,
+    own: impl Fn(Node<'a>) -> Option<Node<'a>>,
+) -> Node<'a> {
+    let schema = evaluating[0];
+    let is_evaluated =
+        |part: &Node<'a>| own(*part).or(part.get(keyword)).is_some_and(|it| *it.value != false);
+    match own(schema) {
+        Some(rest) => rest,
+        None if evaluating[1..].iter().any(is_evaluated) => schema.with(&ANYTHING),
+        None => schema.child(keyword),
     }
 }
 
@@ -79,7 +133,10 @@ impl<'a> Walk<'a> {
     }
 
     fn accepts(&mut self, reader: Node<'a>, writer: Node<'a>) -> Outcome {
-        types(writer.value).into_iter().try_for_each(|name| self.accepts_type(reader, writer, name))
+        TYPES
+            .into_iter()
+            .filter(|name| has_type(writer.value, name))
+            .try_for_each(|name| self.accepts_type(reader, writer, name))
     }
 
     fn within(&mut self, segment: &str, reader: Node<'a>, writer: Node<'a>) -> Outcome {
@@ -97,7 +154,7 @@ impl<'a> Walk<'a> {
             ((&raw const *reader.value, &raw const *writer.value, name), self.assumed.1.len());
         if *reader.value == true
             || *writer.value == false
-            || !types(writer.value).contains(&name)
+            || !has_type(writer.value, name)
             || !self.assumed.0.insert(pair)
         {
             return Ok(());
@@ -122,13 +179,14 @@ impl<'a> Walk<'a> {
     fn any<T>(
         &mut self,
         mut outcome: Outcome,
-        items: Vec<T>,
+        items: impl IntoIterator<Item = T>,
         attempt: impl Fn(&mut Self, T) -> Outcome,
     ) -> Outcome {
         for item in items {
             if !matches!(outcome, Err(Unreadable::Because(_))) {
                 break;
             }
+            self.budget.spend(REFUSAL_STEPS)?;
             outcome = attempt(self, item);
         }
         outcome
@@ -143,14 +201,14 @@ impl<'a> Walk<'a> {
         check: &dyn Fn(&mut Self, Node<'a>) -> Outcome,
     ) -> Outcome {
         self.budget.spend(1)?;
-        if *writer.value == false || !types(writer.value).contains(&name) {
+        if *writer.value == false || !has_type(writer.value, name) {
             return Ok(());
         }
         self.depth += 1;
         let own = if self.depth > DEPTH_MAX { Err(Unreadable::TooComplex) } else { check(self, writer) };
         let parts = writer.list("allOf").into_iter().chain(self.writers.resolve(writer)).map(|it| vec![it]);
         let unions = ["anyOf", "oneOf"].map(|it| writer.list(it)).into_iter().filter(|it| !it.is_empty());
-        let outcome = self.any(own, parts.chain(unions).collect(), |walk, all| {
+        let outcome = self.any(own, parts.chain(unions).collect::<Vec<_>>(), |walk, all| {
             all.into_iter().try_for_each(|it| walk.for_writer(it, name, check))
         });
         self.depth -= 1;
@@ -162,9 +220,15 @@ impl<'a> Walk<'a> {
             self.accepts_type(part, writer, name)?;
         }
         for keyword in ["anyOf", "oneOf"].into_iter().filter(|it| reader.value.get(it).is_some()) {
+            let branches = reader.list(keyword);
+            self.budget.spend(branches.len())?;
+            // Versions mostly keep the order of their branches, so each search starts at the last match.
+            let last = Cell::new(0);
             self.for_writer(writer, name, &|walk, writer| {
                 let none = Err(walk.refusal(&format!("has no branch for the type {name}")));
-                walk.any(none, reader.list(keyword), |walk, branch| walk.accepts_type(branch, writer, name))
+                walk.any(none, (last.get()..branches.len()).chain(0..last.get()), |walk, at| {
+                    walk.accepts_type(branches[at], writer, name).inspect(|()| last.set(at))
+                })
             })?;
         }
         self.for_writer(writer, name, &|walk, writer| walk.compare_keywords(reader, writer, name))
@@ -195,7 +259,17 @@ impl<'a> Walk<'a> {
     }
 
     fn compare_items(&mut self, reader: Node<'a>, writer: Node<'a>) -> Outcome {
-        let ((read, read_rest), (written, written_rest)) = (reader.items(), writer.items());
+        const KEYWORD: &str = "unevaluatedItems";
+        let items = |evaluating: Vec<Node<'a>>| {
+            let mut first = evaluating[0].items().0;
+            if evaluating[0].items().1.is_none() {
+                let declared = evaluating.iter().map(|it| it.items().0.len()).max().unwrap_or(0);
+                first.resize(declared, evaluating[0].with(&ANYTHING));
+            }
+            (first, remaining(&evaluating, KEYWORD, |it| it.items().1))
+        };
+        let (read, read_rest) = items(evaluating(self.readers, reader, KEYWORD, self.budget)?);
+        let (written, written_rest) = items(evaluating(self.writers, writer, KEYWORD, self.budget)?);
         for at in 0..read.len().max(written.len()) {
             self.within(
                 &format!("items/{at}"),
@@ -229,44 +303,89 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The schema of a property: its own, that of a matching pattern, or that of all others.
-    fn property(&mut self, object: Node<'a>, name: &str) -> Result<Node<'a>, Unreadable> {
-        if let Some(own) = object.value["properties"].get(name) {
-            return Ok(object.with(own));
+    /// The schema that an object declares for a property: by its name, or by a matching pattern.
+    fn declared(&mut self, object: Node<'a>, name: &str) -> Result<Option<Node<'a>>, Unreadable> {
+        self.budget.spend(1)?;
+        if let Some(own) = object.child("properties").get(name) {
+            return Ok(Some(own));
         }
         for pattern in object.names("patternProperties") {
             if self.patterns.is_match(pattern, name, self.budget)? {
-                return Ok(object.child("patternProperties").child(pattern));
+                return Ok(Some(object.child("patternProperties").child(pattern)));
             }
         }
-        Ok(object.child("additionalProperties"))
+        Ok(None)
+    }
+
+    /// The schema of a property. One that only a part declares is compared with that part.
+    fn property(&mut self, object: &Object<'a>, name: &str) -> Result<Node<'a>, Unreadable> {
+        if let Some(own) = self.declared(object.schema, name)? {
+            return Ok(own);
+        }
+        for part in &object.parts {
+            if self.declared(*part, name)?.is_some() {
+                return Ok(part.with(&ANYTHING));
+            }
+        }
+        Ok(object.rest)
     }
 
     fn compare_properties(&mut self, reader: Node<'a>, writer: Node<'a>) -> Outcome {
+        let reader = Object::of(self.readers, reader, self.budget)?;
+        let writer = Object::of(self.writers, writer, self.budget)?;
         let both = |keyword| reader.names(keyword).chain(writer.names(keyword)).collect::<BTreeSet<_>>();
         for name in both("properties") {
-            let (read, written) = (self.property(reader, name)?, self.property(writer, name)?);
-            let is_undeclared = *written.value == true && writer.value["properties"].get(name).is_none();
+            let read = self.property(&reader, name)?;
+            let written = self.property(&writer, name)?;
+            let is_undeclared =
+                *written.value == true && writer.schema.value["properties"].get(name).is_none();
             match self.within(&format!("properties/{name}"), read, written) {
-                Err(Unreadable::Because(reason)) if is_undeclared => {
+                Err(Unreadable::Because(reason)) if is_undeclared && writer.parts.is_empty() => {
                     let hint = "the other schema allows any value there, because it does not set additionalProperties";
                     return Err(Unreadable::Because(format!("{reason}; {hint}")));
                 }
                 outcome => outcome?,
             }
         }
-        let (read_rest, written_rest) =
-            (reader.child("additionalProperties"), writer.child("additionalProperties"));
         for pattern in both("patternProperties") {
-            let of = |object: Node<'a>, rest| {
-                object.value["patternProperties"].get(pattern).map_or(rest, |it| object.with(it))
-            };
+            self.budget.spend(reader.parts.len() + writer.parts.len())?;
             self.within(
                 &format!("patternProperties/{pattern}"),
-                of(reader, read_rest),
-                of(writer, written_rest),
+                reader.of_pattern(pattern),
+                writer.of_pattern(pattern),
             )?;
         }
-        self.within("additionalProperties", read_rest, written_rest)
+        self.within("additionalProperties", reader.rest, writer.rest)
+    }
+}
+
+/// What a schema allows for the properties of an object.
+struct Object<'a> {
+    schema: Node<'a>,
+    /// The schemas whose properties `unevaluatedProperties` leaves out.
+    parts: Vec<Node<'a>>,
+    /// The schema of the properties that are not declared.
+    rest: Node<'a>,
+}
+
+impl<'a> Object<'a> {
+    fn of(schemas: &'a JsonSchema, schema: Node<'a>, budget: &mut Budget) -> Result<Self, Unreadable> {
+        const KEYWORD: &str = "unevaluatedProperties";
+        if let Some(rest) = schema.get("additionalProperties") {
+            return Ok(Self { schema, parts: Vec::new(), rest });
+        }
+        let mut evaluating = evaluating(schemas, schema, KEYWORD, budget)?;
+        let rest = remaining(&evaluating, KEYWORD, |it| it.get("additionalProperties"));
+        Ok(Self { schema, parts: evaluating.split_off(1), rest })
+    }
+
+    fn names(&self, keyword: &'static str) -> impl Iterator<Item = &'a String> {
+        std::iter::once(&self.schema).chain(&self.parts).flat_map(move |it| it.names(keyword))
+    }
+
+    fn of_pattern(&self, pattern: &str) -> Node<'a> {
+        let declared = |schema: &Node<'a>| schema.child("patternProperties").get(pattern);
+        let in_part = || self.parts.iter().find_map(declared).map(|it| it.with(&ANYTHING));
+        declared(&self.schema).or_else(in_part).unwrap_or(self.rest)
     }
 }

@@ -1,12 +1,43 @@
 //! Compares the keywords of two JSON Schemas that hold no other schema: types, values and bounds.
 
-use super::{TYPES, one_or_many};
+use super::one_or_many;
 use serde_json::Value;
 use std::collections::HashSet;
 
 /// The values that a schema lists, if it does.
 fn values(schema: &Value) -> Option<&[Value]> {
     schema.get("const").map(std::slice::from_ref).or_else(|| Some(schema.get("enum")?.as_array()?))
+}
+
+/// Refuses a keyword whose value has the wrong type. A comparison would ignore it.
+pub(super) fn check_values(schema: &Value) -> Result<(), String> {
+    const COUNTS: [&str; 8] = [
+        "maxContains",
+        "maxItems",
+        "maxLength",
+        "maxProperties",
+        "minContains",
+        "minItems",
+        "minLength",
+        "minProperties",
+    ];
+    for (keyword, value) in schema.as_object().into_iter().flatten() {
+        let (is_valid, expected) = match keyword.as_str() {
+            "maximum" | "minimum" | "multipleOf" => (value.is_number(), "a number"),
+            "exclusiveMaximum" | "exclusiveMinimum" => (value.is_number() || value.is_boolean(), "a number"),
+            "format" | "pattern" => (value.is_string(), "a string"),
+            "uniqueItems" => (value.is_boolean(), "true or false"),
+            "dependentRequired" => (value.is_object(), "an object"),
+            count if COUNTS.contains(&count) => {
+                (value.as_f64().is_some_and(|it| it >= 0.0 && it.fract() == 0.0), "a whole number from 0")
+            }
+            _ => continue,
+        };
+        if !is_valid {
+            return Err(format!("{keyword} must be {expected}"));
+        }
+    }
+    Ok(())
 }
 
 fn type_of(value: &Value) -> &'static str {
@@ -21,14 +52,11 @@ fn type_of(value: &Value) -> &'static str {
     }
 }
 
-/// The types of the values that a schema allows. `number` stands for those that are no integers.
-pub(super) fn types(schema: &Value) -> Vec<&'static str> {
-    let is_declared = |name: &str| {
-        let declared = schema.get("type").map(one_or_many);
-        declared.is_none_or(|all| all.iter().any(|it| it == name || (name == "integer" && it == "number")))
-    };
-    let is_listed = |name: &str| values(schema).is_none_or(|all| all.iter().any(|it| type_of(it) == name));
-    TYPES.into_iter().filter(|name| is_declared(name) && is_listed(name)).collect()
+/// Whether a schema allows values of a type. `number` stands for those that are no integers.
+pub(super) fn has_type(schema: &Value, name: &str) -> bool {
+    let is_name = |declared: &Value| declared == name || (name == "integer" && declared == "number");
+    schema.get("type").map(one_or_many).is_none_or(|all| all.iter().any(is_name))
+        && values(schema).is_none_or(|all| all.iter().any(|it| type_of(it) == name))
 }
 
 /// A lower bound, and whether it is excluded. An upper bound is negated.
@@ -54,7 +82,7 @@ fn bounds(name: &str) -> &'static [(&'static str, &'static str, f64)] {
 
 /// Why the reader refuses some of the writer's values of one type.
 pub(super) fn conflict(reader: &Value, writer: &Value, name: &str) -> Option<String> {
-    if !types(reader).contains(&name) {
+    if !has_type(reader, name) {
         return Some(format!("does not allow all values of the type {name}"));
     }
     if let Some(allowed) = values(reader) {

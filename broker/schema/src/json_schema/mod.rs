@@ -97,6 +97,8 @@ pub(crate) fn check_new(text: &str, references: &[(String, String)]) -> Result<(
     for text in references.iter().map(|(_, text)| text.as_str()).chain([text]) {
         let Ok(document) = serde_json::from_str(text) else { continue };
         walk(&document, &mut String::new(), &mut |schema, pointer| {
+            constraints::check_values(schema)
+                .map_err(|problem| format!("in '#{}', {problem}", excerpt(pointer)))?;
             for id in ["$id", "id", "$anchor"].into_iter().filter_map(|keyword| schema[keyword].as_str()) {
                 path_bytes += pointer.len();
                 if id.len() > ID_BYTES_MAX || path_bytes > PATH_BYTES_MAX {

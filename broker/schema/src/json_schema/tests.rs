@@ -22,6 +22,11 @@ fn a_wider_schema_reads_a_narrower_one_but_not_the_reverse() {
         (json!({ "type": "string" }), json!({ "additionalProperties": false }), json!({}));
     let (one, two) = (json!({ "a": string }), json!({ "a": string, "b": string }));
     let list = |value: Value| json!({ "$ref": "#/$defs/n", "$defs": { "n": object(json!({ "next": { "$ref": "#/$defs/n" }, "v": value }), json!({})) } });
+    let sealed = json!({ "unevaluatedProperties": false });
+    let extended = |own: Value| {
+        let base = object(json!({ "id": string }), json!({}));
+        object(own, json!({ "allOf": [base], "unevaluatedProperties": false }))
+    };
     for (wider, narrower) in [
         (json!({ "type": "number" }), json!({ "type": "integer" })),
         (json!({ "type": ["string", "null"] }), string.clone()),
@@ -53,6 +58,19 @@ fn a_wider_schema_reads_a_narrower_one_but_not_the_reverse() {
             object(one.clone(), closed.clone()),
         ),
         (list(json!({ "type": "number" })), list(json!({ "type": "integer" }))),
+        (object(one.clone(), open.clone()), object(one.clone(), sealed.clone())),
+        (object(two.clone(), sealed.clone()), object(one.clone(), sealed.clone())),
+        (object(two.clone(), closed.clone()), object(one.clone(), sealed.clone())),
+        (
+            json!({ "unevaluatedProperties": { "type": "number" } }),
+            json!({ "unevaluatedProperties": { "type": "integer" } }),
+        ),
+        (extended(two.clone()), extended(one.clone())),
+        (json!({ "prefixItems": [string] }), json!({ "prefixItems": [string], "unevaluatedItems": false })),
+        (
+            json!({ "prefixItems": [string, string], "unevaluatedItems": false }),
+            json!({ "prefixItems": [string], "unevaluatedItems": false }),
+        ),
     ] {
         assert_eq!(check(&wider, &narrower), Ok(()), "{wider} reading {narrower}");
         assert!(
@@ -68,6 +86,14 @@ fn a_wider_schema_reads_a_narrower_one_but_not_the_reverse() {
         ),
         Ok(())
     );
+}
+
+#[test]
+fn a_long_union_that_keeps_its_order_is_compared_within_the_budget() {
+    let union =
+        |count: u32| json!({ "oneOf": (0..count).map(|it| json!({ "const": it })).collect::<Vec<_>>() });
+    assert_eq!(check(&union(3001), &union(3000)), Ok(()));
+    assert!(matches!(check(&union(3000), &union(3001)), Err(Unreadable::Because(_))));
 }
 
 #[test]
@@ -102,10 +128,11 @@ fn schemas() -> impl Strategy<Value = Value> {
         json!({ "enum": [1, "a", null] }),
     ];
     prop::sample::select(leaves.to_vec()).prop_recursive(3, 12, 2, |inner| {
-        (0..6usize, inner.clone(), inner).prop_map(|(kind, a, b)| match kind {
+        (0..7usize, inner.clone(), inner).prop_map(|(kind, a, b)| match kind {
             0 => json!({ "properties": { "a": a }, "additionalProperties": b, "required": ["a"] }),
             1 => json!({ "type": "array", "prefixItems": [a], "items": b }),
             2 => json!({ "not": a, "dependencies": { "a": b, "b": ["a"] } }),
+            6 => json!({ "allOf": [a], "unevaluatedProperties": b, "unevaluatedItems": b }),
             _ => json!({ ["allOf", "anyOf", "oneOf"][kind - 3]: [a, b], "minLength": 1 }),
         })
     })
