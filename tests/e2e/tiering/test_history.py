@@ -227,7 +227,8 @@ def test_kills_during_paging_and_trimming_lose_nothing_and_leave_nothing(binary,
             time.sleep(rng.random() ** 3 / 2)
             cluster.kill("broker-0")
             cluster.start_broker("broker-0")
-        topic.await_offloaded()
+        # Each message has a ledger of its own, and they are offloaded one after another.
+        topic.await_offloaded(TIMEOUT_S + len(topic.ids) / 10)
         wait_until(lambda: not stored(cluster, "ts") and not stored(cluster, "dar"), "all pages are archived")
         assert topic.read() == list(range(skipped, len(topic.ids)))
         assert sum(stored(cluster, "t")) < 8000
