@@ -6,12 +6,14 @@
 use crate::optional_tls::OptionalTls;
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_core::Core;
+use geminga_broker_core::topic_changes::TopicChanges;
 use geminga_broker_mqtt::MqttServer;
-use geminga_broker_nsq::{NsqServer, TopicDeleter};
+use geminga_broker_nsq::NsqServer;
 use geminga_broker_rocketmq::RocketMqServer;
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::listener::Listener;
 use geminga_common::names::NamespaceName;
+use geminga_common::spoken::Spoken;
 use geminga_common::tasks::OnFailure;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,8 +24,21 @@ pub(crate) enum Server {
     Mqtt(MqttServer),
     Amqp(AmqpServer),
     Nsq(NsqServer),
-    NsqHttp(NsqServer, Arc<dyn TopicDeleter>),
-    RocketMq(RocketMqServer),
+    NsqHttp(NsqServer, Arc<dyn TopicChanges>),
+    RocketMq(RocketMqServer, Arc<dyn TopicChanges>),
+}
+
+impl Server {
+    fn protocols(&self) -> &'static [Spoken] {
+        match self {
+            // WebSocket starts as HTTP.
+            Self::Mqtt(_) => &[Spoken::Mqtt, Spoken::Http],
+            Self::Amqp(_) => &[Spoken::Amqp],
+            Self::Nsq(_) => &[Spoken::Nsq],
+            Self::NsqHttp(..) => &[Spoken::Http],
+            Self::RocketMq(..) => &[Spoken::Remoting, Spoken::Http2],
+        }
+    }
 }
 
 pub(crate) struct Port {
@@ -71,13 +86,14 @@ impl Port {
                 let OptionalTls { acceptor, is_required, .. } = &*self.tls;
                 server.serve(socket, acceptor.as_ref(), *is_required, address, permit, namespace)
             }
-            Server::RocketMq(server) => {
+            Server::RocketMq(server, changes) => {
                 let local = socket.local_addr().ok()?;
                 let stream = Box::pin(self.tls.open_http2(socket, address, clock)).await?;
-                server.serve(stream, [address, local], permit, namespace)
+                server.serve(stream, [address, local], permit, namespace, changes)
             }
         };
         serving.await;
+        permit.report_other_protocol(self.server.protocols(), clock.mono());
         Some(())
     }
 }

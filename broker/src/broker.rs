@@ -146,6 +146,13 @@ impl Broker {
                 self.core.tasks().spawn("kafka listener", OnFailure::StopProcess, serve);
                 return;
             }
+            Protocol::Registry => {
+                if !sockets.is_empty() {
+                    let serve = http.serve_registry(sockets, namespace, self.core.tasks().token());
+                    self.core.tasks().spawn("registry listener", OnFailure::StopProcess, serve);
+                }
+                return;
+            }
             Protocol::Mqtt => Server::Mqtt(self.mqtt.clone()),
             Protocol::Amqp => {
                 self.amqp.set_default_namespace(&namespace);
@@ -155,7 +162,9 @@ impl Broker {
             Protocol::NsqHttp => {
                 Server::NsqHttp(self.nsq.clone(), Arc::new(RestTopicChanges(http.topic_calls())))
             }
-            Protocol::RocketMq => Server::RocketMq(self.rocketmq.clone()),
+            Protocol::RocketMq => {
+                Server::RocketMq(self.rocketmq.clone(), Arc::new(RestTopicChanges(http.topic_calls())))
+            }
         };
         for listener in sockets {
             let port = Port {

@@ -21,6 +21,8 @@ pub enum Protocol {
     NsqHttp,
     /// RocketMQ's gRPC and Remoting.
     RocketMq,
+    /// The Schema Registry, at the root of the URL.
+    Registry,
 }
 
 /// Describes the listener of a [`Protocol`].
@@ -105,10 +107,20 @@ const ROCKETMQ: ListenerSpec = ListenerSpec {
     urls: |addresses| &mut addresses.rocketmq,
 };
 
+const REGISTRY: ListenerSpec = ListenerSpec {
+    name: "registry",
+    serves: "the Schema Registry without a path",
+    usual_port: 8081,
+    plain: PortNames { key: "registry_port", scheme: "registry+http" },
+    tls: Some(PortNames { key: "registry_tls_port", scheme: "registry+https" }),
+    namespace_of: "the registry port's clients that name none",
+    urls: |addresses| &mut addresses.registry,
+};
+
 impl Protocol {
     /// All of them, in the order of the ready line.
-    pub const ALL: [Self; 6] =
-        [Self::Kafka, Self::Mqtt, Self::Amqp, Self::Nsq, Self::NsqHttp, Self::RocketMq];
+    pub const ALL: [Self; 7] =
+        [Self::Kafka, Self::Mqtt, Self::Amqp, Self::Nsq, Self::NsqHttp, Self::RocketMq, Self::Registry];
 
     /// The description of its listener.
     #[must_use]
@@ -120,6 +132,7 @@ impl Protocol {
             Self::Nsq => &NSQ,
             Self::NsqHttp => &NSQ_HTTP,
             Self::RocketMq => &ROCKETMQ,
+            Self::Registry => &REGISTRY,
         }
     }
 

@@ -1,10 +1,9 @@
-//! Lets the admin requests of Kafka and NSQ use the REST operations that reach partitions on other brokers.
+//! Lets the admin requests of Kafka, NSQ and RocketMQ use the REST operations that reach partitions on other brokers.
 
 use futures::future::BoxFuture;
 use geminga_broker_admin::TopicCalls;
 use geminga_broker_core::Session;
-use geminga_broker_kafka::{ChangeResult, TopicChanges};
-use geminga_broker_nsq::TopicDeleter;
+use geminga_broker_core::topic_changes::{ChangeResult, TopicChanges};
 use geminga_common::names::TopicName;
 
 pub(crate) struct RestTopicChanges(pub(crate) TopicCalls);
@@ -26,16 +25,5 @@ impl TopicChanges for RestTopicChanges {
         partitions: u32,
     ) -> BoxFuture<'a, ChangeResult> {
         Box::pin(self.0.grow(session, topic, partitions))
-    }
-}
-
-impl TopicDeleter for RestTopicChanges {
-    fn delete<'a>(
-        &'a self,
-        session: &'a Session,
-        topic: &'a TopicName,
-        is_partitioned: bool,
-    ) -> BoxFuture<'a, ChangeResult> {
-        Box::pin(self.0.delete(session, topic, is_partitioned))
     }
 }

@@ -1,5 +1,6 @@
 //! Counts the bytes of a connection, with one atomic addition for each read or write.
 
+use parking_lot::Mutex;
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,9 +8,19 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+/// How many of a connection's first bytes are kept.
+const OPENING_BYTES: usize = 16;
+
+#[derive(Default, Debug)]
+struct Counters {
+    sent: AtomicU64,
+    received: AtomicU64,
+    opening: Mutex<[u8; OPENING_BYTES]>,
+}
+
 /// Counters of sent and received bytes, which clones share. The default counts nothing.
 #[derive(Clone, Default, Debug)]
-pub struct Meter(Option<Arc<[AtomicU64; 2]>>);
+pub struct Meter(Option<Arc<Counters>>);
 
 impl Meter {
     /// A meter that starts at zero.
@@ -21,23 +32,38 @@ impl Meter {
     /// The bytes that were sent, and those that were received.
     #[must_use]
     pub fn totals(&self) -> [u64; 2] {
-        self.0.as_ref().map_or([0; 2], |counters| counters.each_ref().map(|bytes| bytes.load(Relaxed)))
+        self.0
+            .as_ref()
+            .map_or([0; 2], |counters| [counters.sent.load(Relaxed), counters.received.load(Relaxed)])
     }
 
     /// Counts one write.
     pub fn sent(&self, bytes: usize) {
-        self.add(0, bytes);
+        if let Some(counters) = &self.0 {
+            counters.sent.fetch_add(bytes as u64, Relaxed);
+        }
     }
 
     /// Counts one read.
-    pub fn received(&self, bytes: usize) {
-        self.add(1, bytes);
+    pub fn received(&self, bytes: &[u8]) {
+        let Some(counters) = &self.0 else { return };
+        let before = counters.received.fetch_add(bytes.len() as u64, Relaxed);
+        if before < OPENING_BYTES as u64 {
+            counters
+                .opening
+                .lock()
+                .iter_mut()
+                .skip(before as usize)
+                .zip(bytes)
+                .for_each(|(to, from)| *to = *from);
+        }
     }
 
-    fn add(&self, direction: usize, bytes: usize) {
-        if let Some(counters) = &self.0 {
-            counters[direction].fetch_add(bytes as u64, Relaxed);
-        }
+    /// The first bytes that were received. They show the client's protocol.
+    pub(crate) fn opening(&self) -> Vec<u8> {
+        let Some(counters) = &self.0 else { return Vec::new() };
+        let length = counters.received.load(Relaxed).min(OPENING_BYTES as u64);
+        counters.opening.lock()[..length as usize].to_vec()
     }
 
     /// Counts the bytes of a stream.
@@ -57,7 +83,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
         let before = out.filled().len();
         Pin::new(&mut self.stream)
             .poll_read(cx, out)
-            .map_ok(|()| self.meter.received(out.filled().len() - before))
+            .map_ok(|()| self.meter.received(&out.filled()[before..]))
     }
 }
 

@@ -10,6 +10,7 @@ use crate::clock::{Clock, Mono};
 use crate::error::Code;
 use crate::log_limit::LogLimiter;
 use crate::open_connection::OpenConnection;
+use crate::spoken::Spoken;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -71,6 +72,7 @@ pub struct ConnectionLimiter {
     suspended: Mutex<CancellationToken>,
     refusal_log: LogLimiter,
     failure_log: LogLimiter,
+    unsupported_log: LogLimiter,
 }
 
 /// Counts one connection against the limit until it is dropped. The connection starts as idle.
@@ -110,6 +112,36 @@ impl ConnectionPermit {
     /// Marks the connection as in use, so that it is not replaced.
     pub fn set_active(&self) {
         self.limiter.idle.lock().remove(&self.idle_key.load(Ordering::Relaxed));
+    }
+
+    /// Logs what the client of an ended connection has spoken, unless it is among the protocols that its port serves.
+    /// Returns whether it was another.
+    pub fn report_other_protocol(&self, served: &[Spoken], now: Mono) -> bool {
+        let opening = self.connection.meter.opening();
+        match Spoken::of(&opening) {
+            Some(spoken) if served.contains(&spoken) => return false,
+            Some(spoken) => {
+                let (name, advice) = spoken.describe();
+                self.report_unsupported(served, name, advice, now);
+            }
+            None if opening.is_empty() || self.connection.has_logged_in() => return false,
+            None => {
+                // Later bytes could be a secret.
+                let spoke =
+                    format!("an unknown protocol that starts with {:02x?}", &opening[..opening.len().min(4)]);
+                self.report_unsupported(served, &spoke, "Check the client's protocol and port", now);
+            }
+        }
+        true
+    }
+
+    /// Logs that the client has spoken a protocol or version that its port does not serve.
+    pub fn report_unsupported(&self, served: &[Spoken], spoke: &str, advice: &str, now: Mono) {
+        if let Some(suppressed) = self.limiter.unsupported_log.admit(now) {
+            let port = served.first().map(|it| it.describe().0);
+            let address = self.connection.address;
+            tracing::warn!(code = %Code::UNSUPPORTED_VERSION, %address, port, suppressed, "refused a client that speaks {spoke}. {advice}.");
+        }
     }
 
     /// Tells the holder to close the connection.
@@ -159,6 +191,7 @@ impl ConnectionLimiter {
             suspended: Mutex::default(),
             refusal_log: LogLimiter::default(),
             failure_log: LogLimiter::default(),
+            unsupported_log: LogLimiter::with_burst(10),
         })
     }
 

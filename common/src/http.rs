@@ -7,6 +7,7 @@
 use crate::clock::Clock;
 use crate::connections::{ConnectionLimiter, ConnectionPermit};
 use crate::listener::Listener;
+use crate::spoken::Spoken;
 use crate::tls::{PeerCertificate, Stream};
 use axum::Router;
 use bytes::Bytes;
@@ -69,6 +70,7 @@ pub async fn serve(
                     stop.run_until_cancelled(transport.open(socket, address, &*clock)).await
                 {
                     connection(stream, address, permit.clone(), router, head_timeout, &stop).await;
+                    permit.report_other_protocol(&[Spoken::Http], clock.mono());
                 }
             };
             tokio::select! {
@@ -145,6 +147,7 @@ async fn connection(
         is_tls: matches!(stream, Stream::Tls(_)),
         certificate: stream.peer_certificate(),
     });
+    let stream = permit.connection().meter.clone().wrap(stream);
     let router = TowerToHyperService::new(router);
     let (unread, to_discard) = mpsc::channel(1);
     let service = service_fn(move |mut request: Request<Incoming>| {

@@ -18,8 +18,10 @@
 //! | [`checksum`] | CRC32C over several slices |
 //! | [`listener`], [`connections`] | listening ports with optional TLS; their connection limits |
 //! | [`open_connection`], [`byte_meter`] | the client of a connection, for administrators; its bytes |
+//! | [`spoken`] | recognises a client's protocol by its first bytes |
 //! | [`http`] | an HTTP server with a connection limit and a header read timeout |
 //! | [`tls`] | TLS for listeners and outgoing connections; certificate generation |
+//! | [`text`] | the one reader of text inputs: byte-order marks, UTF-16 and line ends |
 //! | [`watched_files`] | values that are reloaded when their files change |
 //! | [`metrics`] | Prometheus encoding, histograms, process metrics |
 //! | [`zones`] | the bytes that cross availability zones |
@@ -54,8 +56,10 @@ pub mod open_connection;
 pub mod ports;
 pub mod retry;
 pub mod rng;
+pub mod spoken;
 pub mod tasks;
 pub mod tenant_pool;
+pub mod text;
 pub mod tls;
 pub mod trace;
 pub mod watched_files;

@@ -236,6 +236,18 @@ impl NamespaceName {
         }
     }
 
+    /// Splits the user name of a login: `tenant/namespace/user`, `tenant/namespace` without a user, or only a user.
+    ///
+    /// # Errors
+    /// If the namespace is invalid.
+    pub fn split_login(name: &str) -> Result<(Option<Self>, Option<&str>), NameError> {
+        Ok(match name.match_indices('/').nth(1) {
+            Some((at, _)) => (Some(Self::parse(&name[..at])?), Some(&name[at + 1..])),
+            None if name.contains('/') => (Some(Self::parse(name)?), None),
+            None => (None, Some(name)),
+        })
+    }
+
     /// Creates the namespace name `tenant/local`.
     ///
     /// # Errors
@@ -514,6 +526,15 @@ pub fn percent_encode(text: &str) -> String {
         }
     }
     out
+}
+
+/// Whether each wildcard takes a whole level, and `#` only the last.
+#[must_use]
+pub fn is_topic_filter(filter: &str) -> bool {
+    let is_valid = |(from_end, level): (usize, &str)| {
+        level == "+" || (level, from_end) == ("#", 0) || !level.contains(['+', '#'])
+    };
+    filter.rsplit('/').enumerate().all(is_valid)
 }
 
 /// Reverses [`percent_encode`]. Unencoded characters, including `+`, are kept. Returns `None` for a malformed

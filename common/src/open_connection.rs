@@ -82,6 +82,10 @@ impl OpenConnection {
         Some(self.client.lock().clone()).filter(|it| !it.protocol.is_empty() && !self.evicted.is_cancelled())
     }
 
+    pub(crate) fn has_logged_in(&self) -> bool {
+        !self.client.lock().protocol.is_empty()
+    }
+
     /// Ends the connection for an administrator.
     pub fn close(&self) {
         self.is_closed.store(true, Relaxed);

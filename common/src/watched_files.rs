@@ -5,7 +5,9 @@
 #![allow(clippy::disallowed_methods)] // operator-supplied files, never simulated
 
 use crate::error::{Code, Coded};
+use crate::text;
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,6 +56,17 @@ impl File {
     /// Contents that are only in memory. `name` replaces the path in errors.
     pub(crate) fn generated(name: &str, text: String) -> Self {
         Self { path: name.into(), bytes: text.into_bytes() }
+    }
+
+    /// The contents of a text file, as [`text::to_utf8`] returns them. Bytes that only look like UTF-16 stay.
+    #[must_use]
+    pub fn utf8(&self) -> Cow<'_, [u8]> {
+        text::to_utf8(&self.bytes).unwrap_or(Cow::Borrowed(&self.bytes))
+    }
+
+    /// See [`text::lines`].
+    pub fn lines(&self) -> Result<Vec<(usize, String)>, FileError> {
+        text::lines(&self.bytes).map_err(|error| self.invalid(error))
     }
 
     /// An error about this file.

@@ -13,7 +13,7 @@ from harness import tools
 from harness.ports import free_port
 
 from .rocketmq_admin import RocketMqAdmin
-from .rocketmq_client import REMOTING_VERSIONS, jvm, remoting_jars, spring_jars
+from .rocketmq_client import REMOTING_VERSIONS, jvm, mqadmin_jars, remoting_jars, spring_jars
 from .service import Service, await_log_line
 
 SHORT_RUN_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx1g"]
@@ -40,6 +40,7 @@ def isolate() -> None:
     tools.rocketmq_jars()
     tools.rocketmq_client_jars()
     spring_jars()
+    mqadmin_jars()
     for version in REMOTING_VERSIONS:
         remoting_jars(version)
     enter_private_network()

@@ -70,6 +70,7 @@ def samples(server: Server) -> Iterator[dict[str, Send]]:
     with Mqtt(server.address_of("mqtt")) as mqtt:
         device = mqtt.client(login=(NAMESPACE, ""))
         yield {
+            "requests that cost nothing": partial(send, server, "GET", f"{REGISTRY}/schemas/types", ""),
             "a policy with 75 lookaheads": policy("".join(rf"(?!\w{{15}}{number})" for number in range(10, 85))),
             "a permission with the heaviest patterns": permission(r"\pL{20}"),
             "a Protobuf package name of 300 kB": compatibility("none", "PROTOBUF", f"package {'p' * 300_000};{messages}"),

@@ -11,6 +11,7 @@ from harness import tools
 SOURCES = tools.REPOSITORY / "tests/clients/java-rocketmq"
 REMOTING_SOURCES = tools.CLIENTS / "java-remoting"
 SPRING_SOURCES = tools.CLIENTS / "java-spring-rocketmq"
+MQADMIN_SOURCES = tools.CLIENTS / "java-mqadmin"
 REMOTING_VERSIONS = ["5.5.0", "4.9.8"]
 LINTS = ["-Xlint:all,-path,-classfile", "-Werror", "-proc:none"]
 
@@ -29,13 +30,19 @@ def spring_jars() -> Path:
     return tools.install_jars("rocketmq-spring", "2.3.4", SPRING_SOURCES / "pom.xml")
 
 
+def mqadmin_jars() -> Path:
+    return tools.install_jars("mqadmin", REMOTING_VERSIONS[0], MQADMIN_SOURCES / "pom.xml")
+
+
 @contextmanager
 def program(
     home: Path, options: list[str], main_class: str, *arguments: str, client: str = "gRPC"
 ) -> Iterator[subprocess.Popen[str]]:
-    """`client` may also be "Spring" or a release of the Remoting client."""
+    """`client` may also be "Spring", "mqadmin" or a release of the Remoting client."""
     if client == "gRPC":
         jars, sources = tools.rocketmq_client_jars(), SOURCES
+    elif client == "mqadmin":
+        jars, sources = mqadmin_jars(), MQADMIN_SOURCES
     else:
         jars, sources = (spring_jars(), SPRING_SOURCES) if client == "Spring" else (remoting_jars(client), REMOTING_SOURCES)
     classpath = ["-cp", f"{jars}/*:{home / client}"]

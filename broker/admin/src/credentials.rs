@@ -39,8 +39,16 @@ pub(crate) fn of_request(req: &Request, connection: &ConnectionInfo) -> LoginReq
         }
     }
     login.credentials = match &req.segments[..] {
-        [first, tenant, ..] if first == "registry" => {
-            from_basic(login.credentials, tenant_of(tenant).ok().as_ref())
+        [first, tenant, rest @ ..] if first == "registry" => {
+            let credentials = match (login.credentials, rest.first()) {
+                // The registry's own port takes the namespace from the user name.
+                (Credentials::Password(text), Some(local)) => {
+                    let prefix = format!("{tenant}/{local}/");
+                    Credentials::Password(text.strip_prefix(prefix.as_bytes()).unwrap_or(&text).to_vec())
+                }
+                (other, _) => other,
+            };
+            from_basic(credentials, tenant_of(tenant).ok().as_ref())
         }
         [first, ..] if first == "api" => from_basic(login.credentials, None),
         _ => login.credentials,

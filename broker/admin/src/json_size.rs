@@ -3,6 +3,8 @@
 use crate::response::{RestError, RestResult};
 use axum::http::StatusCode;
 use geminga_common::error::Code;
+use geminga_common::text;
+use std::borrow::Cow;
 
 const VALUES_MAX: usize = 400_000;
 const OBJECTS_MAX: usize = 60_000;
@@ -29,9 +31,11 @@ fn count(json: &[u8]) -> (usize, usize) {
     (values, objects)
 }
 
-/// Returns the body if it may be parsed into a tree of values.
-pub(crate) fn check(json: &[u8]) -> RestResult<&[u8]> {
-    let (values, objects) = count(json);
+/// Returns the body as UTF-8, if it may be parsed into a tree of values.
+pub(crate) fn check(json: &[u8]) -> RestResult<Cow<'_, [u8]>> {
+    let json = text::to_utf8(json)
+        .map_err(|error| RestError::bad_request(format!("invalid request body: {error}")))?;
+    let (values, objects) = count(&json);
     if values > VALUES_MAX || objects > OBJECTS_MAX {
         let text = format!(
             "{}: the request body has more than {VALUES_MAX} JSON values or {OBJECTS_MAX} objects. Split it",

@@ -204,7 +204,7 @@ impl Request {
                 "the body must be application/json",
             ));
         }
-        let value: Value = serde_json::from_slice(json_size::check(&self.body)?)
+        let value: Value = serde_json::from_slice(&json_size::check(&self.body)?)
             .map_err(|e| RestError::bad_request(format!("the request body is not valid JSON: {e}")))?;
         Ok(if value.is_null() { None } else { Some(value) })
     }
@@ -229,7 +229,7 @@ impl Request {
     /// Like [`Self::json_required`], but also accepts `text/plain`, which clients use for partition counts.
     pub(super) fn json_or_plain_text(&self) -> Result<Value, RestError> {
         if self.content_type().starts_with("text/plain") && !self.body.is_empty() {
-            return serde_json::from_slice(json_size::check(&self.body)?)
+            return serde_json::from_slice(&json_size::check(&self.body)?)
                 .map_err(|e| RestError::bad_request(format!("the request body is not valid JSON: {e}")));
         }
         self.json_required()

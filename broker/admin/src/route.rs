@@ -37,6 +37,8 @@ pub(crate) struct Route {
     pub(crate) is_idempotent: bool,
     /// The handler reads the body itself, without the usual limits.
     pub(crate) streams_body: bool,
+    /// A request for another broker is forwarded, even where other routes redirect it.
+    pub(crate) is_forwarded: bool,
 }
 
 /// The OpenAPI description of a route.
@@ -124,7 +126,16 @@ impl Route {
     ) -> Self {
         let schema = RouteSchema { responses: (*handler).responses(), ..RouteSchema::default() };
         let (pattern, handler) = (Pattern::parse(pattern), Box::new(handler));
-        Self { method, pattern, permission, handler, schema, is_idempotent: true, streams_body: false }
+        Self {
+            method,
+            pattern,
+            permission,
+            handler,
+            schema,
+            is_idempotent: true,
+            streams_body: false,
+            is_forwarded: false,
+        }
     }
 
     /// A route that always fails: with the error of extracting `A` if there is one, otherwise with `error`.
@@ -157,6 +168,11 @@ impl Route {
     /// Marks a route whose request must not be repeated if it may have had its effect.
     pub(crate) fn not_idempotent(self) -> Self {
         Self { is_idempotent: false, ..self }
+    }
+
+    /// Marks a route whose clients expect no redirect.
+    pub(crate) fn forwarded(self) -> Self {
+        Self { is_forwarded: true, ..self }
     }
 
     /// Leaves the body to the handler. Such a request is neither repeated nor forwarded.

@@ -3,7 +3,9 @@
 use crate::concurrent::join_all;
 use crate::resources::history::record;
 use crate::routing::dispatch::{self, Dispatcher};
+use crate::routing::registry_port;
 use crate::topic_calls::TopicCalls;
+use axum::Router;
 use futures::future::BoxFuture;
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_core::Core;
@@ -11,6 +13,7 @@ use geminga_broker_core::session::Admin;
 use geminga_common::connections::{ConnectionLimiter, PortLimiters};
 use geminga_common::http::{HEAD_TIMEOUT, serve};
 use geminga_common::listener::Listener;
+use geminga_common::names::NamespaceName;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -39,17 +42,41 @@ impl HttpServer {
 
     /// Serves on bound listeners until `stop` is cancelled, then finishes the requests in progress.
     pub fn serve(self, listeners: Vec<Listener>, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        let clock = self.dispatcher.core.clock().clone();
         let (dispatcher, stopped) = (self.dispatcher.clone(), stop.clone());
         let recording = async move {
             let Dispatcher { core, history, limiters, .. } = &*dispatcher;
             stopped.run_until_cancelled(record(history, &Admin::of_broker(core), &limiters.pulsar)).await;
         };
-        let router = dispatch::router(self.dispatcher.clone()).merge(crate::console::router(self.dispatcher));
+        let console = crate::console::router(self.dispatcher.clone());
+        let served = self.listen(listeners, dispatch::router(self.dispatcher.clone()).merge(console), stop);
+        Box::pin(async {
+            tokio::join!(served, recording);
+        })
+    }
+
+    /// Like [`Self::serve`], for the ports that have a registry at their root. Clients that name no namespace get
+    /// that of `default`.
+    pub fn serve_registry(
+        &self,
+        listeners: Vec<Listener>,
+        default: NamespaceName,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        self.listen(listeners, registry_port::router(self.dispatcher.clone(), default), stop)
+    }
+
+    fn listen(
+        &self,
+        listeners: Vec<Listener>,
+        router: Router,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        let clock = self.dispatcher.core.clock().clone();
+        let limiter = self.limiter.clone();
         let ports = listeners.into_iter().map(move |listener| {
-            serve(listener, self.limiter.clone(), clock.clone(), router.clone(), HEAD_TIMEOUT, stop.clone())
+            serve(listener, limiter.clone(), clock.clone(), router.clone(), HEAD_TIMEOUT, stop.clone())
         });
         let served = join_all(ports);
-        Box::pin(async { drop(tokio::join!(served, recording)) })
+        Box::pin(async { drop(served.await) })
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn watch(secret: Option<&Path>, public: Option<&Path>) -> Result<Watc
 }
 
 fn is_pem(file: &File) -> bool {
-    file.bytes.windows(10).any(|window| window == b"-----BEGIN")
+    file.utf8().windows(10).any(|window| window == b"-----BEGIN")
 }
 
 fn secret_key(file: &File) -> Result<Key, FileError> {
@@ -47,7 +47,7 @@ fn secret_key(file: &File) -> Result<Key, FileError> {
 
 fn public_keys(file: &File) -> Result<Vec<Key>, FileError> {
     let keys = if is_pem(file) {
-        SubjectPublicKeyInfoDer::pem_slice_iter(&file.bytes).map(|der| public_key(&der.ok()?)).collect()
+        SubjectPublicKeyInfoDer::pem_slice_iter(&file.utf8()).map(|der| public_key(&der.ok()?)).collect()
     } else {
         public_key(&file.bytes).map(|key| vec![key])
     };

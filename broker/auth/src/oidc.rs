@@ -74,7 +74,7 @@ impl Oidc {
     ) -> Result<Self, FileError> {
         let read_roots = |path| {
             let file = File::read(path)?;
-            let roots = Certificate::from_pem_bundle(&file.bytes).ok().filter(|roots| !roots.is_empty());
+            let roots = Certificate::from_pem_bundle(&file.utf8()).ok().filter(|roots| !roots.is_empty());
             roots.ok_or_else(|| file.invalid("it contains no valid PEM certificate"))
         };
         let roots = ca_file.map(read_roots).transpose()?.unwrap_or_default();

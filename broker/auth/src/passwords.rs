@@ -50,12 +50,8 @@ impl Hash {
 }
 
 fn parse(file: &File) -> Result<Users, FileError> {
-    let text = str::from_utf8(&file.bytes).map_err(|_| file.invalid("it is not UTF-8 text"))?;
     let mut users = Users::new();
-    for (line, number) in text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
+    for (number, line) in file.lines()? {
         let invalid = |reason| file.invalid(format!("line {number}: {reason}"));
         let (name, hash) = line.split_once(':').ok_or_else(|| invalid("expected user:hash"))?;
         check_role_name(name).map_err(invalid)?;

@@ -7,7 +7,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use geminga_broker_catalog::{LoginRecords, ScramCredential, ScramMechanism};
+use geminga_broker_catalog::{LoginRecords, MosquittoSalt, ScramCredential, ScramMechanism};
 use geminga_common::names::TenantName;
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -59,6 +59,7 @@ pub fn from_salted(
         stored_key: stored_key(mechanism, mac(mechanism, salted, b"Client Key").as_ref()),
         server_key: STANDARD.encode(mac(mechanism, salted, b"Server Key")),
         imported_salt: None,
+        mosquitto_salt: None,
     }
 }
 
@@ -104,12 +105,38 @@ pub fn from_imported(salted: &[u8]) -> Option<(ScramMechanism, ScramCredential)>
     Some((mechanism, ScramCredential { imported_salt: Some(*salt), ..credential }))
 }
 
+/// Hashes Mosquitto's hash of a password: `$6$SALT$HASH` or `$7$ROUNDS$SALT$HASH`. It takes milliseconds.
+#[must_use]
+pub fn from_mosquitto(text: &str) -> Option<(ScramMechanism, ScramCredential)> {
+    let (iterations, salt, digest) = match text.split('$').collect::<Vec<_>>()[..] {
+        ["", "6", salt, digest] => (None, salt, digest),
+        ["", "7", rounds, salt, digest] => {
+            (Some(rounds.parse().ok().filter(|it| (1..=*ITERATIONS.end()).contains(it))?), salt, digest)
+        }
+        _ => return None,
+    };
+    STANDARD.decode(salt).ok().filter(|it| (1..=64).contains(&it.len()))?;
+    let digest = STANDARD.decode(digest).ok().filter(|it| it.len() == 64)?;
+    let mechanism = ScramMechanism::Sha256;
+    let credential = hash(mechanism, &digest, &random::<SALT_BYTES>(), OWN_ITERATIONS);
+    let mosquitto_salt = Some(MosquittoSalt { iterations, salt: salt.to_owned() });
+    Some((mechanism, ScramCredential { mosquitto_salt, ..credential }))
+}
+
+fn mosquitto_hash(MosquittoSalt { iterations, salt }: &MosquittoSalt, password: &[u8]) -> Vec<u8> {
+    match iterations {
+        Some(rounds) => salted(ScramMechanism::Sha512, password, &decoded(salt), *rounds),
+        None => digest::digest(&digest::SHA512, &[password, &decoded(salt)].concat()).as_ref().to_vec(),
+    }
+}
+
 /// Whether a password is that of a credential. It takes milliseconds.
 pub(crate) fn matches(mechanism: ScramMechanism, credential: &ScramCredential, password: &[u8]) -> bool {
     let algorithm = if mechanism == ScramMechanism::Sha256 { &digest::SHA256 } else { &digest::SHA512 };
     let imported =
         credential.imported_salt.map(|salt| digest::digest(algorithm, &[&salt, password].concat()));
-    let password = imported.as_ref().map_or(password, AsRef::as_ref);
+    let of_mosquitto = credential.mosquitto_salt.as_ref().map(|salt| mosquitto_hash(salt, password));
+    let password = imported.as_ref().map(AsRef::as_ref).or(of_mosquitto.as_deref()).unwrap_or(password);
     has_key(
         credential,
         &hash(mechanism, password, &decoded(&credential.salt), credential.iterations).stored_key,
@@ -126,6 +153,7 @@ pub(crate) fn of_unknown_user(mechanism: ScramMechanism, name: &str) -> ScramCre
         stored_key: String::new(),
         server_key: String::new(),
         imported_salt: None,
+        mosquitto_salt: None,
     }
 }
 
@@ -203,7 +231,7 @@ impl Exchange {
     ) -> (Self, String) {
         let stored = records.user(tenant, user).and_then(|it| it.credentials.get(&mechanism).cloned());
         let credential = stored
-            .filter(|it| it.imported_salt.is_none())
+            .filter(|it| it.imported_salt.is_none() && it.mosquitto_salt.is_none())
             .unwrap_or_else(|| of_unknown_user(mechanism, &format!("{tenant}/{user}")));
         Self::with_nonce(mechanism, (tenant, user), credential, first, &STANDARD.encode(random::<24>()))
     }

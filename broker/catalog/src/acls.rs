@@ -129,7 +129,7 @@ impl Acl {
                 return Err("an AMQP ACL has no prefix, and the operation create, read, write or all");
             }
             (ResourceType::MqttTopic, PatternType::Literal, All | Read | Write)
-                if is_topic_filter(&self.name) => {}
+                if geminga_common::names::is_topic_filter(&self.name) => {}
             (ResourceType::MqttTopic, ..) => {
                 return Err(
                     "an MQTT ACL has a valid topic filter without a prefix, and the operation read, write or all",
@@ -175,15 +175,6 @@ pub(crate) fn check_size(count: usize, text_bytes: usize) -> Result<(), &'static
 /// Whether a role's ACLs on topic filters for one operation leave out some names.
 pub fn leave_out_names<'a>(acls: impl Iterator<Item = &'a Acl>) -> bool {
     acls.filter(|it| it.deny || it.name == "#").map(|it| it.deny).max() != Some(false)
-}
-
-/// Whether each wildcard takes a whole level, and `#` only the last.
-#[must_use]
-pub fn is_topic_filter(filter: &str) -> bool {
-    let is_valid = |(from_end, level): (usize, &str)| {
-        level == "+" || (level, from_end) == ("#", 0) || !level.contains(['+', '#'])
-    };
-    filter.rsplit('/').enumerate().all(is_valid)
 }
 
 impl fmt::Display for Acl {

@@ -82,7 +82,7 @@ pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
 pub use registry::incarnations::Incarnations;
 pub use registry::login_records::{
-    Account, LoginRecords, RevokedToken, ScramCredential, ScramMechanism, User,
+    Account, LoginRecords, MosquittoSalt, RevokedToken, ScramCredential, ScramMechanism, User,
 };
 pub use registry::metadata_quota::{Admission, MetadataQuota};
 pub use registry::non_persistent::NonPersistentRecords;

@@ -70,6 +70,9 @@ pub struct TopicMirror {
     pub failure: Option<String>,
     /// Once it is promoted, the offset at which each partition has left its source.
     pub ends: Option<Vec<u64>>,
+    /// The first offset that each partition had at its source then. Empty after a promotion by force.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub firsts: Vec<u64>,
 }
 
 impl TopicMirror {
@@ -112,6 +115,44 @@ pub struct MirrorStatus {
     pub error: Option<String>,
     /// The selected topics, by name.
     pub topics: Vec<MirrorTopic>,
+    /// Set if the mirror copies a registry.
+    pub schemas: Option<MirrorSchemas>,
+    /// The groups and subjects whose last copy has failed.
+    pub failures: Vec<MirrorItem>,
+    /// What the source has, but a mirror never copies.
+    pub skipped: Vec<MirrorItem>,
+}
+
+/// The subjects of a mirror's source.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct MirrorSchemas {
+    /// Their number.
+    pub subjects: usize,
+    /// How many of them are still to be compared.
+    pub pending: usize,
+}
+
+/// What a [`MirrorItem`] is.
+#[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum MirrorItemKind {
+    /// A consumer group or share group.
+    Group,
+    /// A subject of the registry.
+    Subject,
+    /// A context of the registry.
+    Context,
+}
+
+/// A part of the source that is not copied.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct MirrorItem {
+    /// What it is.
+    pub kind: MirrorItemKind,
+    /// Its name.
+    pub name: String,
+    /// Why it is not copied.
+    pub reason: String,
 }
 
 /// The state of a mirror topic.
@@ -136,7 +177,7 @@ pub struct MirrorTopic {
     pub name: String,
     /// Its state.
     pub state: MirrorState,
-    /// Why it has failed, or why its lag is not known.
+    /// Why it has failed, or why it cannot be copied or compared at the moment.
     pub reason: Option<String>,
     /// The offsets of the source that are not copied yet, in all partitions.
     pub lag: Option<u64>,

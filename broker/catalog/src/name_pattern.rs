@@ -117,9 +117,15 @@ pub struct NamePattern {
 impl NamePattern {
     /// Compiles a new pattern, unless it is too expensive.
     pub fn new(text: &str, classes: Classes) -> Result<Self, NamePatternError> {
+        Self::weigh(text, classes)?;
+        Self::stored(text, classes).ok_or(NamePatternError::Invalid)
+    }
+
+    /// The weight of a new pattern, unless that is too high. It does not compile it, and so may accept an invalid one.
+    pub fn weigh(text: &str, classes: Classes) -> Result<usize, NamePatternError> {
         let weight = weight(text, classes).ok_or(NamePatternError::Invalid)?;
         if weight <= WEIGHT_MAX {
-            Self::stored(text, classes).ok_or(NamePatternError::Invalid)
+            Ok(weight)
         } else if self::weight(text, Classes::Ascii).is_some_and(|it| it <= WEIGHT_MAX) {
             Err(NamePatternError::NeedsLevel)
         } else {

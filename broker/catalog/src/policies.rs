@@ -182,6 +182,9 @@ policies! {
     /// A namespace that was created below cluster level 7 has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<u64>,
+    /// It was created from cluster level 8 on, so offline MQTT sessions are bounded by default. The admin API hides it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub bounds_sessions: bool,
     /// The ACLs that were stored below cluster level 8. [`crate::AclRecords`] has all.
     #[serde(skip_serializing_if = "Acls::is_empty")]
     pub acls: Acls,
@@ -281,6 +284,7 @@ impl Default for Policies {
             latency_stats_sample_rate: BTreeMap::new(),
             deleted: false,
             incarnation: None,
+            bounds_sessions: false,
             encryption_required: false,
             subscription_auth_mode: SubscriptionAuthMode::None,
             offload_threshold: -1,

@@ -28,6 +28,9 @@ pub const DELAYED_TOPIC: &str = "__amqp-delayed";
 /// may use it.
 pub const TIMER_TOPIC: &str = "__rocketmq-timers";
 
+/// With a topic's name, the topic that gets its messages if a reader cannot decode them. Only administrators may use it.
+pub const UNREADABLE_PREFIX: &str = "__unreadable-";
+
 /// With a group's name, the topic of the messages that a RocketMQ group receives again.
 pub const RETRY_PREFIX: &str = "%RETRY%";
 
@@ -57,13 +60,15 @@ pub const QUEUE_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION];
 #[must_use]
 pub fn holds_waiting_messages(topic: &TopicName) -> bool {
     [HALF_MESSAGE_TOPIC, DELAYED_TOPIC, TIMER_TOPIC].contains(&topic.base_local())
+        || topic.base_local().starts_with(UNREADABLE_PREFIX)
 }
 
 /// Whether the broker creates a topic when a consumer fails a message. Without it, the consumer's group could not continue.
 #[must_use]
 pub fn holds_failed_messages(topic: &TopicName) -> bool {
     let name = topic.base_local();
-    name.starts_with(RETRY_PREFIX) || name.starts_with(DEAD_LETTER_PREFIX) || name == TIMER_TOPIC
+    [RETRY_PREFIX, DEAD_LETTER_PREFIX, UNREADABLE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+        || name == TIMER_TOPIC
 }
 
 /// Deleting the subscription of this name deletes the compacted view, as in Pulsar.

@@ -8,6 +8,7 @@
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use geminga_common::text;
 use geminga_common::watched_files::{File, FileError, Watched};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -51,24 +52,23 @@ impl SecretKeys {
     /// Loads a key file, and reloads it when it changes.
     pub fn watch(path: &Path) -> Result<Watched<Self>, FileError> {
         Watched::load(vec![path.to_owned()], |files: &[File]| {
-            let advice =
-                "each line must be a key of 32 bytes in base64, as `openssl rand -base64 32` prints it";
-            Self::parse(&files[0].bytes).ok_or_else(|| files[0].invalid(advice))
+            Self::parse(&files[0].bytes).map_err(|it| files[0].invalid(it))
         })
     }
 
-    fn parse(file: &[u8]) -> Option<Self> {
+    fn parse(file: &[u8]) -> Result<Self, String> {
+        const ADVICE: &str =
+            "each line must be a key of 32 bytes in base64, as `openssl rand -base64 32` prints it";
         let key = |line: &str| {
             let bytes = BASE64_STANDARD.decode(line).ok()?;
             let id = digest(&SHA256, &bytes).as_ref()[..4].iter().map(|byte| format!("{byte:02x}")).collect();
             Some(Key { id, cipher: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &bytes).ok()?) })
         };
-        let lines = str::from_utf8(file).ok()?.lines().map(str::trim);
-        let keys: Vec<_> = lines
-            .filter(|line| !line.is_empty() && !line.starts_with('#'))
-            .map(key)
-            .collect::<Option<_>>()?;
-        (!keys.is_empty()).then_some(Self(keys))
+        let mut keys = Vec::new();
+        for (number, line) in text::lines(file).map_err(|error| error.to_string())? {
+            keys.push(key(&line).ok_or_else(|| format!("line {number}: {ADVICE}"))?);
+        }
+        if keys.is_empty() { Err(ADVICE.to_owned()) } else { Ok(Self(keys)) }
     }
 
     /// The ids of the keys, in the order of the file.
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn a_file_without_a_key_or_with_a_short_one_is_refused() {
         for file in ["", "# none", "c2hvcnQ=", "not base64"] {
-            assert!(SecretKeys::parse(file.as_bytes()).is_none(), "{file}");
+            assert!(SecretKeys::parse(file.as_bytes()).is_err(), "{file}");
         }
     }
 }

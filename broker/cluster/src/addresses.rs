@@ -29,6 +29,8 @@ pub struct Addresses {
     pub nsq_http: Vec<String>,
     /// The URL of the RocketMQ port.
     pub rocketmq: Vec<String>,
+    /// The URLs of the registry's own ports.
+    pub registry: Vec<String>,
     /// The broker listens on a loopback address.
     pub loopback: bool,
     /// Lookups tell clients to stay on the address by which they came.

@@ -18,3 +18,35 @@ pub trait Client: Send + Sync {
     /// Before it returns `false`, the connection must be closed and its producers and consumers removed.
     fn probe(&self, timeout: Duration) -> BoxFuture<'_, bool>;
 }
+
+/// The broker as a producer or consumer of its own. It is always alive.
+pub struct BrokerClient {
+    id: u64,
+    address: String,
+    version: &'static str,
+}
+
+impl BrokerClient {
+    /// `address` and `version` appear in the stats.
+    pub fn new(id: u64, address: impl Into<String>, version: &'static str) -> Self {
+        Self { id, address: address.into(), version }
+    }
+}
+
+impl Client for BrokerClient {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn address(&self) -> &str {
+        &self.address
+    }
+
+    fn version(&self) -> &str {
+        self.version
+    }
+
+    fn probe(&self, _: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+}

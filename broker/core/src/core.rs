@@ -145,6 +145,7 @@ impl Core {
             publish_latency: Default::default(),
             metrics: Default::default(),
             unloaded: Default::default(),
+            holds: Default::default(),
             boot: deps.boot,
             ids: AtomicU64::new(1),
             config: config.clone(),
@@ -222,7 +223,8 @@ impl Core {
 
     /// Starts the background tasks: recovery of unowned bundles, repair, balancing, deletion and policies of
     /// unloaded topics.
-    pub fn start_maintenance(&self) {
+    pub fn start_maintenance(self: &Arc<Self>) {
+        crate::stuck_entries::start(self);
         maintenance::start(&self.topics, &self.usage, self.in_cluster, self.bookies_settled.clone());
         self.cluster.start_repair();
         let cluster = self.cluster.clone();

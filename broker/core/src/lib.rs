@@ -10,12 +10,14 @@
 //! | [`backup`] | the snapshot and the reads of a backup; the restore of a namespace |
 //! | `core` | assembles the parts; start and drain |
 //! | `maintenance`, [`balancing`], [`usage`] | background tasks; hand-over, split and failure detection; tenants' usage |
+//! | `stuck_entries`, `watched_holds` | releasing entries that no reader wants |
 //! | `transaction_router` | the delivery of requests about transactions |
 //! | `topics`, `bundles`, `cursor_logs`, `storage` | loading a topic, and the things that a load needs |
 //! | `cluster`, `health`, `home`, `level`, `size_limits` | the state of the cluster as this broker sees it |
 //! | [`topic`] | the task that owns a loaded topic; the sink traits that protocols implement |
 //! | [`unloaded_stats`] | the size and backlog of topics that are not loaded |
 //! | [`coalescing`] | fewer wake-ups under a flood of small commands |
+//! | [`topic_changes`] | the trait through which protocols delete topics and add partitions |
 //! | `topic_metadata` | what is removed together with a topic |
 //! | [`table`] | durable keyed rows for the state of a protocol's clients |
 //! | [`bridge`] | published messages that one protocol passes to another |
@@ -73,10 +75,12 @@ mod size_limits;
 pub mod slow_store;
 pub mod state_table;
 mod storage;
+mod stuck_entries;
 pub mod table;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 pub mod topic;
+pub mod topic_changes;
 mod topic_metadata;
 mod topics;
 pub mod topology;
@@ -85,8 +89,10 @@ mod transaction_router;
 pub mod unloaded_stats;
 pub mod usage;
 mod wal_calls;
+mod watched_holds;
 
 pub use self::core::Core;
+pub use client::BrokerClient;
 pub use cluster::Cluster;
 pub use config::{Config, ENTRY_OVERHEAD_MAX, MetricsLevel, OutOfRange, SERVER_VERSION};
 pub use counter::Counter;

@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use geminga_broker_catalog::mirrors::{Mirror, MirrorStatus, Promotion};
+use geminga_broker_cluster::ownership::Member;
 use geminga_broker_rpc::Caller;
 use geminga_common::names::NamespaceName;
 
@@ -14,6 +15,9 @@ pub enum MirrorError {
     /// The request or the state of the source does not allow it.
     #[error("{0}")]
     Refused(String),
+    /// Another broker runs the mirror.
+    #[error("the mirror runs on another broker")]
+    NotOwner(Box<Member>),
     /// The source or a part of this cluster did not answer.
     #[error("{0}")]
     Unavailable(String),
@@ -31,7 +35,7 @@ pub trait MirrorControl: Send + Sync {
     /// Compares the topics with the source.
     fn status<'a>(&'a self, namespace: &'a NamespaceName) -> MirrorCall<'a, MirrorStatus>;
 
-    /// Lets topics take producers, and returns their names.
+    /// Lets topics take producers, and returns their names. After an error, some may have been promoted.
     fn promote<'a>(
         &'a self,
         namespace: &'a NamespaceName,

@@ -25,5 +25,5 @@ pub use error::LeaseError;
 pub use geminga_broker_core::topic::Start;
 pub use types::{
     BATCH_MAX, Delivery, Fetch, Fetched, Message, PAUSED_PROPERTY, Poll, Properties, PublishOptions,
-    Published, Receipt, SubscribeOptions, SubscriptionStats, TopicStats,
+    Published, Receipt, SubscribeOptions, SubscriptionStats, TopicStats, topic_properties,
 };

@@ -7,7 +7,6 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The most messages in one entry, and so in one publish.
@@ -232,6 +231,9 @@ pub struct SubscriptionStats {
     pub receivers: u64,
     /// Whether the subscription itself is paused.
     pub paused: bool,
+    /// Messages read for the subscription per minute, recently.
+    #[serde(default)]
+    pub per_minute: u64,
 }
 
 pub(crate) fn is_paused(properties: &Properties) -> bool {
@@ -244,7 +246,8 @@ pub(crate) fn set_paused(properties: &mut Properties, paused: bool) {
 }
 
 /// The properties of a topic, or of a partition's topic, from the metadata cache.
-pub(crate) fn topic_properties(core: &Arc<Core>, topic: &TopicName) -> Properties {
+#[must_use]
+pub fn topic_properties(core: &Core, topic: &TopicName) -> Properties {
     let namespaces = core.catalog();
     let of_partitioned = namespaces.partitioned(&topic.base()).map(|record| record.properties.clone());
     of_partitioned.or_else(|| Some(namespaces.topic_record(topic)?.properties.clone())).unwrap_or_default()

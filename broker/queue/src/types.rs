@@ -61,6 +61,12 @@ pub struct Settings {
     pub declared_ttl_ms: Option<u64>,
 }
 
+impl Settings {
+    pub(crate) fn is_quorum(&self) -> bool {
+        self.high_priority.is_some()
+    }
+}
+
 /// How a full queue handles a new message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Overflow {
@@ -118,6 +124,8 @@ pub enum Outcome {
     Requeue,
     /// The message returns to its place, and no client has seen it.
     Unsent,
+    /// The client has left while it held an older message too. This never exceeds the delivery limit. It needs cluster level 8.
+    Interrupted,
 }
 
 /// The counts of a queue.

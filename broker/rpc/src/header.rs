@@ -26,6 +26,7 @@ pub enum Kind {
     RocketMqGroup,
     RocketMqTimers,
     WalDrain,
+    Unreadable,
 }
 
 /// A client that a broker has authenticated. It is believed without proof, so accept it only from the link.

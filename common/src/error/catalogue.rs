@@ -119,6 +119,9 @@ codes! {
     2031 REPLICATION_STALLED: "messages cannot be replicated to another cluster", pulsar 6, http 503, grpc 14,
         retry true, advice "The broker keeps retrying, and the messages wait in a backlog. Look up the cause in \
         [Geo-replication](../operations/geo-replication.md#when-replication-stalls).";
+    2032 MIRROR_INCOMPLETE: "a mirror cannot copy a part of its source", pulsar 0, http 412, grpc 9,
+        retry false, advice "`geminga admin mirror status` names each part with its reason. The others are still \
+        copied. See [Failures](../protocols/kafka-mirror.md#failures).";
     3001 TOO_MANY_REQUESTS: "too many pending requests", pulsar 14, http 429, grpc 8,
         retry true, advice "Retry with backoff, or send fewer requests at a time.";
     3002 QUOTA_EXCEEDED_HOLD: "backlog quota exceeded; producer held", pulsar 7, http 507, grpc 8,

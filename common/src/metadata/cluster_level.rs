@@ -70,6 +70,8 @@ impl Level {
     /// The level from which ACLs have records of their own, patterns have ASCII classes, secrets may be encrypted, and
     /// tenants have quotas for metadata.
     pub const TENANT_ISOLATION: Self = Self(8);
+    /// The level from which a policy can shorten the age of a stream, and Mosquitto's password hashes may be stored.
+    pub const MIGRATION: Self = Self::TENANT_ISOLATION;
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

@@ -6,7 +6,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 pub(super) fn certificates(file: &File) -> Result<Vec<CertificateDer<'static>>, FileError> {
-    match CertificateDer::pem_slice_iter(&file.bytes).collect::<Result<Vec<_>, _>>() {
+    match CertificateDer::pem_slice_iter(&file.utf8()).collect::<Result<Vec<_>, _>>() {
         Ok(chain) if !chain.is_empty() => Ok(chain),
         _ => Err(file.invalid("it contains no valid PEM certificate")),
     }
@@ -14,7 +14,7 @@ pub(super) fn certificates(file: &File) -> Result<Vec<CertificateDer<'static>>, 
 
 pub(super) fn private_key(file: &File) -> Result<PrivateKeyDer<'static>, FileError> {
     // The parser's message may quote a line of the key.
-    PrivateKeyDer::from_pem_slice(&file.bytes)
+    PrivateKeyDer::from_pem_slice(&file.utf8())
         .map_err(|_| file.invalid("it contains no unencrypted PEM private key"))
 }
 

@@ -1,4 +1,4 @@
-"""Small applications in Spring AMQP, amqplib, and Celery with Flower, with default settings."""
+"""Small applications in Spring AMQP, Hop, amqplib, and Celery with Flower, with default settings."""
 
 import json
 import os
@@ -11,12 +11,14 @@ import pytest
 from celery import Celery
 
 from benchmarks.apache_kafka import SHORT_RUN_OPTIONS
+from benchmarks.rocketmq_client import LINTS
 from harness import tools
 from harness.ports import free_port
 from harness.processes import capture
 from harness.rest import get_text
 from harness.waiting import TIMEOUT_S, wait_until
 
+from .clients import Amqp
 from .management import Api
 
 pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
@@ -26,11 +28,23 @@ HERE, SPRING = Path(__file__).parent, tools.CLIENTS / "java-spring-amqp"
 @pytest.mark.timeout(180, func_only=True)
 def test_spring(api: Api, tmp_path: Path) -> None:
     jars = tools.install_jars("spring-boot", "3.5.16", SPRING / "pom.xml")
-    lints = ["-Xlint:all,-path,-classfile", "-Werror", "-proc:none"]
-    tools.output("javac", *lints, "-cp", f"{jars}/*", "-d", tmp_path, SPRING / "SpringApp.java")
+    tools.output("javac", *LINTS, "-cp", f"{jars}/*", "-d", tmp_path, SPRING / "SpringApp.java")
     command = [tools.java(), *SHORT_RUN_OPTIONS, "-cp", f"{tmp_path}:{jars}/*", "app.SpringApp"]
     status, output = capture(*command, f"--spring.rabbitmq.addresses={api.address}")
     assert status == 0 and "Received event REQUEST poison" in output and " ERROR " not in output, output
+
+
+@pytest.mark.timeout(180, func_only=True)
+def test_hop(administrator: Api, tmp_path: Path) -> None:
+    sources = tools.CLIENTS / "java-hop"
+    jars = tools.install_jars("hop", "5.4.0", sources / "pom.xml")
+    tools.output("javac", *LINTS, "-cp", f"{jars}/*", "-d", tmp_path, sources / "HopCalls.java")
+    command = [tools.java(), *SHORT_RUN_OPTIONS, "-cp", f"{tmp_path}:{jars}/*", "HopCalls"]
+    with Amqp(administrator.address) as amqp:
+        amqp.channel()
+        status, output = capture(*command, f"{administrator.url}/api/")
+    results = [line.removeprefix("result ") for line in output.splitlines() if line.startswith("result ")]
+    assert (status, results) == (0, (sources / "results.txt").read_text().splitlines()), output
 
 
 def test_amqplib(api: Api) -> None:

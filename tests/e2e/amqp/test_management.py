@@ -6,6 +6,7 @@ import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
 from harness.names import unique
+from harness.server import Server
 from harness.waiting import wait_until
 
 from .clients import Amqp, Channel
@@ -142,3 +143,18 @@ def test_the_overview_and_the_health_checks(api: Api, channel: Channel) -> None:
 )
 def test_bad_input_is_refused(api: Api, method: str, path: str, body: object) -> None:
     assert api.status(method, path, body) == 400
+
+
+def test_what_nservicebus_checks_at_its_start(api: Api, channel: Channel) -> None:
+    assert api("GET", "overview")["disable_stats"] is False
+    assert {it["name"]: it["state"] for it in api("GET", "feature-flags")}["stream_queue"] == "enabled"
+    queue = channel.queue(x_queue_type="quorum")
+    api.await_fields(f"queues/%2F/{queue}", delivery_limit=20)
+    api.policy(f"^{queue}$", {"delivery-limit": -1}, **{"apply-to": "quorum_queues"})
+    api.await_fields(f"queues/%2F/{queue}", delivery_limit="unlimited")
+
+
+@pytest.mark.parametrize("path", ["vhost-limits/%2F/max-queues", "operator-policies/%2F/a", "topic-permissions/%2F/guest"])
+def test_a_missing_feature_is_refused_with_a_reason(server: Server, path: str) -> None:
+    status, answer = Api(server.http, server.address).attempt("PUT", path, {"value": 1})
+    assert status == 400 and "not supported. Use" in answer["reason"]

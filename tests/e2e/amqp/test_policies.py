@@ -136,3 +136,29 @@ def test_classes_are_ascii_and_may_be_repeated(api: Api, channel: Channel, patte
     other = channel.queue(prefix + matching[:-1] + "ж")
     api.await_fields(f"queues/%2F/{channel.queue(prefix + matching)}", policy=policy)
     assert not api("GET", f"queues/%2F/{quote(other)}").get("policy")
+
+
+def test_the_policy_of_a_stream_wins_over_its_arguments(server: Server) -> None:
+    api = Api(server.http, server.address)
+    with Amqp(server.address) as amqp:
+        stream = amqp.channel().queue(x_queue_type="stream", x_max_length_bytes=MIB, x_max_age="2h")
+
+    def retention() -> list[int]:
+        kept = server.rest("GET", f"{TOPICS}/{stream}/retention")
+        return [kept["retentionSizeInMB"], kept["retentionTimeInMinutes"]]
+
+    for size, hours in ((1000, 5), (2, 1)):
+        policy = api.policy(f"^{stream}$", {"max-length-bytes": size * MIB, "max-age": f"{hours}h"})
+        assert retention() == [size, 60 * hours]
+        api("DELETE", f"policies/%2F/{policy}")
+        assert retention() == [1, 120]
+
+
+def test_a_stream_keeps_what_its_policy_allows(api: Api, channel: Channel) -> None:
+    stream = channel.queue(x_queue_type="stream", x_max_length_bytes=MIB, x_stream_max_segment_size_bytes=MIB // 2)
+    api.await_fields(f"queues/%2F/{stream}", policy=api.policy(f"^{stream}$", {"max-length-bytes": 1000 * MIB}))
+    sent = [random.randbytes(100_000) for _ in range(31)]
+    channel.publish(stream, *sent)
+    channel.basic_qos(prefetch_count=100)
+    channel.consume(stream, x_stream_offset="first")
+    assert [it.body for it in channel.receive(31)] == sent

@@ -148,3 +148,63 @@ def test_celery_runs_a_task_while_its_workers_hold_later_ones(addresses: list[st
         for _ in range(2):
             client.send_task("double", (0,), countdown=3600, queue=queue)
         assert client.send_task("double", (21,), queue=queue).get(TIMEOUT_S) == 42
+
+
+def test_a_message_that_crashes_its_consumer_spares_those_that_were_prefetched(server: Server) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel()
+        queue = channel.queue(x_queue_type="quorum", x_delivery_limit=1)
+        channel.publish(queue, b"poison", *payloads(3))
+        for _ in range(2):
+            channel.consume(queue)
+            assert bodies(channel.receive(4))[0] == b"poison"
+            channel.connection.close()
+            channel = amqp.channel()
+        channel.await_depth(queue, 3)
+        assert channel.drain(queue) == payloads(3)
+
+
+def test_prefetched_messages_keep_their_attempts(server: Server) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel()
+        queue = channel.queue(x_queue_type="quorum", x_delivery_limit=2)
+        channel.publish(queue, b"poison", *payloads(3))
+        for count in (4, 4, 4, 3):
+            channel.consume(queue)
+            channel.receive(count)
+            channel.connection.close()
+            channel = amqp.channel()
+        channel.await_depth(queue, 3)
+        assert channel.drain(queue) == payloads(3)
+
+
+def test_a_quorum_queue_counts_deliveries_without_a_limit(channel: Channel) -> None:
+    queue = channel.queue(x_queue_type="quorum", x_delivery_limit=-1)
+    channel.publish(queue, b"x")
+    channel.basic_nack(channel.get(queue).tag)
+    channel.await_depth(queue, 1)
+    assert channel.get(queue).properties.headers["x-delivery-count"] == 1
+
+
+def test_a_single_active_consumer_yields_to_a_higher_priority_once_it_holds_nothing(channel: Channel, other: Channel) -> None:
+    queue = channel.queue(x_queue_type="quorum", x_single_active_consumer=True)
+    channel.consume(queue)
+    channel.publish(queue, b"held")
+    (held,) = channel.receive(1)
+    other.consume(queue, x_priority=5)
+    other.publish(queue, b"next")
+    for each in (channel, other):
+        each.sync()
+    assert channel.inbox + other.inbox == []
+    channel.basic_ack(held.tag)
+    assert bodies(other.receive(1)) == [b"next"]
+
+
+def test_a_single_active_consumer_continues_once_its_challenger_has_left(channel: Channel, other: Channel) -> None:
+    queue = channel.queue(x_queue_type="quorum", x_single_active_consumer=True)
+    channel.consume(queue)
+    channel.publish(queue, b"held")
+    channel.receive(1)
+    other.basic_cancel(other.consume(queue, x_priority=5))
+    other.publish(queue, b"next")
+    assert bodies(channel.receive(1)) == [b"next"]

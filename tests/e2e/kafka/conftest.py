@@ -2,14 +2,17 @@
 
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
 from benchmarks import apache_kafka
+from harness.presets import standalone
 from harness.security import token
 
 from .clients import Kafka, sasl_plain
 from .managed import Managed, scram
+from .mirror import Mirror
 
 
 @pytest.fixture(scope="module")
@@ -43,3 +46,15 @@ def managed(request: pytest.FixtureRequest, is_reference: bool, tmp_path_factory
         else:
             admin = Kafka(request.getfixturevalue("secure").address, **sasl_plain("public/default", token("admin")))
         yield Managed(stack.enter_context(admin))
+
+
+@pytest.fixture
+def mirror(binary: str, tmp_path: Path) -> Iterator[Mirror]:
+    with standalone(binary, tmp_path, "kafka") as server:
+        yield Mirror(server)
+
+
+@pytest.fixture
+def here(mirror: Mirror) -> Iterator[Kafka]:
+    with Kafka(mirror.server.address) as kafka:
+        yield kafka

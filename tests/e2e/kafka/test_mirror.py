@@ -3,69 +3,47 @@
 import json
 import re
 import shlex
-import subprocess
+import shutil
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
-from confluent_kafka import TopicPartition
-from confluent_kafka.admin import ConfigResource, OffsetSpec, ResourceType
+from confluent_kafka import IsolationLevel, TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, OffsetSpec, ResourceType
 from confluent_kafka.cimpl import NewPartitions
 from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient
 
 from benchmarks import apache_kafka
+from harness.cluster import BROKERS, Cluster
+from harness.names import NAMESPACE
 from harness.presets import standalone
+from harness.rest import call
 from harness.security import token
 from harness.server import Server
 from harness.tools import GUIDES
 
-from .clients import TIMEOUT_S, Kafka, Record, commit, numbered, poll, pulsar_read, refused, result, send, unique, wait_until
+from .clients import (
+    TIMEOUT_S,
+    Kafka,
+    Record,
+    acquire,
+    commit,
+    numbered,
+    poll,
+    pulsar_read,
+    refused,
+    result,
+    send,
+    unique,
+    wait_until,
+)
 from .managed import PASSWORD, Managed
-
-NAMESPACE = "public/default"
-
-
-class Mirror:
-    def __init__(self, server: Server) -> None:
-        self.server = server
-
-    def attempt(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [self.server.binary, *arguments, "--http", self.server.http]
-        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
-
-    def run(self, verb: str, *arguments: str) -> str:
-        done = self.attempt("admin", "mirror", verb, NAMESPACE, *arguments)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
-    def refusal(self, verb: str, *arguments: str) -> str:
-        done = self.attempt("admin", "mirror", verb, NAMESPACE, *arguments)
-        assert done.returncode != 0, done.stdout
-        return done.stderr
-
-    def topics(self) -> dict[str, Any]:
-        return {topic["name"]: topic for topic in self.server.rest("GET", f"namespaces/{NAMESPACE}/mirror")["topics"]}
-
-    def catch_up(self, *topics: str) -> None:
-        wait_until(lambda: all(self.topics()[topic]["lag"] == 0 for topic in topics), "the mirror has caught up")
-
-
-@pytest.fixture
-def mirror(binary: str, tmp_path: Path) -> Iterator[Mirror]:
-    with standalone(binary, tmp_path, "kafka") as server:
-        yield Mirror(server)
-
-
-@pytest.fixture
-def here(mirror: Mirror) -> Iterator[Kafka]:
-    with Kafka(mirror.server.address) as kafka:
-        yield kafka
+from .mirror import Mirror
 
 
 @pytest.fixture(scope="module", params=["geminga", pytest.param("apache", marks=pytest.mark.full)])
@@ -228,33 +206,92 @@ def test_changes_after_a_promotion_stay(source: Kafka, mirror: Mirror, here: Kaf
     assert (here.committed(reset, kept), list(mirror.topics())) == (1, [kept])
 
 
-def test_a_schema_with_rules_holds_up_only_its_topic(source: Kafka, mirror: Mirror) -> None:
-    plain, encrypted = (source.topic() for _ in range(2))
-    version = {
-        "subject": f"{encrypted}-value",
-        "version": 1,
-        "id": 1,
-        "schema": '"int"',
-        "ruleSet": {"domainRules": [{"name": "a"}]},
-    }
-    answers = {"/subjects": [version["subject"]], f"/subjects/{encrypted}-value/versions": [1]}
+def test_a_promotion_keeps_the_first_offset_and_the_lag_of_the_source(source: Kafka, mirror: Mirror, here: Kafka) -> None:
+    aborted = source.topic()
+    emptied = source.topic()
+    group = unique("group")
+    producer = source.transactional()
+    transact(producer, aborted, numbered(2), commits=True)
+    transact(producer, aborted, numbered(3), commits=False)
 
-    class Registry(BaseHTTPRequestHandler):
-        """Confluent's registry with a data contract."""
+    def stable_end() -> int:
+        stable = source.offset(aborted, OffsetSpec.latest(), isolation_level=IsolationLevel.READ_COMMITTED)
+        return stable if stable >= 5 and stable == source.offset(aborted, OffsetSpec.latest()) else 0
 
-        def do_GET(self) -> None:
-            path = self.path.partition("?")[0]
-            self.send_response(200)
-            self.end_headers()
-            self.wfile.write(json.dumps(answers.get(path, version if path.endswith("/1") else {})).encode())
+    end = wait_until(stable_end, "the abort is stored")
+    source.write(emptied, numbered(9))
+    result(source.admin.delete_records([TopicPartition(emptied, 0, 9)]))
+    commit(source.consumer(group), TopicPartition(aborted, 0, end), TopicPartition(emptied, 0, 9))
+    mirror.run("start", "--source", source.address, "--topics", f"{aborted}|{emptied}")
+    mirror.run("promote")
+    assert [here.committed(group, topic) for topic in (aborted, emptied)] == [end, 9]
+    for _ in range(2):
+        assert [here.offset(topic, OffsetSpec.latest()) for topic in (aborted, emptied)] == [end, 9]
+        assert here.offset(emptied, OffsetSpec.earliest()) == 9
+        mirror.server.restart()
+    assert (here.write(emptied, numbered(1)), here.offset(emptied, OffsetSpec.earliest())) == ([9], 9)
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Registry) as registry:
-        threading.Thread(target=registry.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{registry.server_port}"
-        mirror.run("start", "--source", source.address, "--topics", f"{plain}|{encrypted}", "--registry", url)
-        mirror.run("promote", plain)
-        assert "it has rules" in mirror.refusal("promote", encrypted)
-        registry.shutdown()
+
+def test_a_source_that_was_truncated_and_has_grown_back_fails_the_topic(binary: str, mirror: Mirror, here: Kafka) -> None:
+    (root := mirror.server.root / "source").mkdir()
+    with standalone(binary, root, "kafka") as server, Kafka(server.address) as source:
+        regrown, kept = (source.topic() for _ in range(2))
+        for topic in (regrown, kept):
+            source.write(topic, numbered(3))
+        server.stop()
+        shutil.copytree(server.data_dir, root / "earlier")
+        server.start()
+        source.write(regrown, numbered(3, 3))
+        mirror.run("start", "--source", server.address, "--topics", f"{regrown}|{kept}")
+        mirror.catch_up(regrown, kept)
+        mirror.server.stop()
+        server.stop()
+        shutil.rmtree(server.data_dir)
+        (root / "earlier").rename(server.data_dir)
+        server.start()
+        source.write(regrown, numbered(5, 100))
+        source.write(kept, numbered(2, 3))
+        mirror.server.start()
+        wait_until(lambda: mirror.topics()[regrown]["state"] == "failed", "the topic has failed")
+        assert "GM-2032" in mirror.refusal("status")
+        assert f"promoted topics: 1; left behind: 1; topic {regrown}: the source has lost offset 5" in mirror.refusal("promote")
+        assert (here.read(regrown), here.write(kept, numbered(1))) == (numbered(6), [5])
+
+
+def test_a_source_that_has_begun_to_compact_has_lost_nothing(binary: str, mirror: Mirror) -> None:
+    (root := mirror.server.root / "compacting").mkdir()
+    with standalone(binary, root, "kafka") as server, Kafka(server.address) as source:
+        topic = source.topic(segment_ms=100, min_cleanable_dirty_ratio=0, max_compaction_lag_ms=100)
+        source.write(topic, numbered(3))
+        mirror.run("start", "--source", server.address, "--topics", topic)
+        mirror.catch_up(topic)
+        mirror.server.stop()
+        policy = ConfigEntry("cleanup.policy", "compact", incremental_operation=AlterConfigOpType.SET)
+        result(source.admin.incremental_alter_configs([ConfigResource(ResourceType.TOPIC, topic, incremental_configs=[policy])]))
+        producer = source.producer()
+
+        def is_replaced() -> bool:
+            send(producer, topic, numbered(1, 2))
+            return 2 not in source.log(topic)
+
+        wait_until(is_replaced, "the last copied record is compacted away")
+        mirror.server.start()
+        assert mirror.run("promote", topic) == "Promoted 1 topic.\n"
+
+
+def test_the_status_and_a_promotion_work_through_every_broker(source: Kafka, cluster: Cluster) -> None:
+    topics = [source.topic() for _ in BROKERS]
+    share_group = source.configure_group(unique("share"), share_auto_offset_reset="earliest")
+    source.write(topics[0], numbered(1))
+    acquire(source.share_member(share_group, topics[0]), 1)
+    path = f"/admin/v2/namespaces/{NAMESPACE}/mirror"
+    settings = {"bootstrapServers": [source.address], "topics": "|".join(topics), "groups": share_group}
+    cluster.rest(BROKERS[0], "PUT", path, settings)
+    for broker, topic in zip(BROKERS, topics, strict=True):
+        url = cluster.http_url(broker)
+        assert call(url, "POST", f"{path}/promote", {"topics": [topic]}) == [topic]
+        skipped = wait_until(partial(lambda url: call(url, "GET", path)["skipped"], url), "the groups are listed")
+        assert [it["name"] for it in skipped] == [share_group]
 
 
 def test_bad_settings_are_refused(mirror: Mirror) -> None:

@@ -5,8 +5,9 @@ from typing import Any
 import pulsar
 import pytest
 from confluent_kafka import AcknowledgeType, TopicPartition
-from confluent_kafka.admin import ConfigResource, ResourceType
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, OffsetSpec, ResourceType
 
+from harness.names import TOPICS
 from harness.server import Server
 
 from .clients import (
@@ -77,6 +78,44 @@ def test_released_records_return_until_the_delivery_limit(kafka: Kafka) -> None:
         settle(member, again, AcknowledgeType.RELEASE)
     kafka.write(topic, numbered(1, 4))
     assert deliveries(acquire(member, 1)) == [(4, 1)]
+
+
+def test_a_bad_record_does_not_use_up_the_attempts_of_its_neighbours(kafka: Kafka) -> None:
+    topic = kafka.topic()
+    kafka.write(topic, numbered(100), linger_ms=500)
+    member = kafka.share_member(from_start(kafka), topic, **EXPLICIT)
+    processed: list[int] = []
+
+    def is_done() -> bool:
+        messages = member.poll(0.1)
+        offsets = [message.offset() for message in messages]
+        if 37 in offsets:
+            settle(member, messages, *[AcknowledgeType.RELEASE] * len(messages))
+        elif messages:
+            settle(member, messages)
+            processed.extend(offsets)
+        return len(processed) >= 99
+
+    wait_until(is_done, "all other records are processed")
+    assert sorted(processed) == [offset for offset in range(100) if offset != 37]
+
+
+def test_an_abandoned_group_does_not_outlive_the_retention(server: Server) -> None:
+    with Kafka(server.address) as kafka:
+        topic = kafka.topic()
+        group = from_start(kafka)
+        kafka.write(topic, numbered(1))
+        member = kafka.share_member(group, topic)
+        acquire(member, 1)
+        member.close()
+        kafka.write(topic, numbered(30, 1), batch_num_messages=1)
+        retention = ConfigEntry("retention.ms", "1000", incremental_operation=AlterConfigOpType.SET)
+        result(
+            kafka.admin.incremental_alter_configs([ConfigResource(ResourceType.TOPIC, topic, incremental_configs=[retention])])
+        )
+        wait_until(lambda: kafka.offset(topic, OffsetSpec.earliest()) == 31, "the records have expired")
+        stats = f"{TOPICS}/{topic}-partition-0/stats"
+        wait_until(lambda: server.rest("GET", stats)["subscriptions"][group]["msgBacklog"] == 0, "the group has followed")
 
 
 def test_a_closed_member_leaves_its_records_to_the_next(kafka: Kafka) -> None:

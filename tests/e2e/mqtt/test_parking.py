@@ -13,7 +13,7 @@ from harness.waiting import wait_until
 from .clients import Client, Mqtt
 
 QUEUED = [b"in flight", b"queued", bytes(900 << 10)]
-TENANTS = ("kept", "cleared", "expired", "abandoned")
+TENANTS = ("kept", "cleared", "expired", "abandoned", "oversized")
 LARGE = [bytes([number]) * (1 << 20) for number in range(12)]
 
 
@@ -32,9 +32,9 @@ def leave_messages(mqtt: Mqtt, namespace: str) -> None:
     publisher.publish("telemetry", *payloads(100))
 
 
-def overfill_queues(server: Server, mqtt: Mqtt, namespace: str) -> None:
+def overfill_queues(server: Server, mqtt: Mqtt, namespace: str, limit: str) -> None:
     """Leaves one session with too many bytes to park, and one with too many messages."""
-    server.rest("PUT", f"namespaces/{namespace}/property/mqtt.offline-hold-seconds/0")
+    server.rest("PUT", f"namespaces/{namespace}/property/{limit}")
     for name, messages in (("large", LARGE), ("long", payloads(4200))):
         connect(mqtt, namespace, name).subscribe(name).close()
         connect(mqtt, namespace, "publisher").publish(name, *messages)
@@ -55,16 +55,17 @@ def test_queued_messages_outlive_their_ledgers(binary: str, tmp_path: Path) -> N
         def pending(namespace: str) -> int:
             return sum(session["pending"] for session in server.rest("GET", f"namespaces/{namespace}/mqttSessions"))
 
-        kept, cleared, expired, abandoned = namespaces = [server.create_tenant(tenant) for tenant in TENANTS]
+        kept, cleared, expired, abandoned, oversized = namespaces = [server.create_tenant(tenant) for tenant in TENANTS]
+        limits = {abandoned: "mqtt.offline-hold-seconds/0", oversized: "mqtt.offline-hold-bytes/50000"}
         for namespace in namespaces:
             server.rest("PUT", f"persistent/{namespace}/mqtt/partitions", 1)
-            if namespace == abandoned:
-                overfill_queues(server, mqtt, namespace)
+            if limit := limits.get(namespace):
+                overfill_queues(server, mqtt, namespace, limit)
             leave_messages(mqtt, namespace)
         wait_until(lambda: max(map(stored, namespaces)) < 100_000, "the ledgers are deleted", 120)
-        assert list(map(pending, namespaces)) == [2, 2, 2, 2 + 5 + 4096]
-        assert metric(server.http, "geminga_mqtt_messages_dropped_total") == [7 + 104]
-        assert server.log.read_text().count("offline MQTT subscriber is full") == 2
+        assert list(map(pending, namespaces)) == [2, 2, 2, 2 + 5 + 4096, 2 + 5 + 4096]
+        assert metric(server.http, "geminga_mqtt_messages_dropped_total") == [2 * (7 + 104)]
+        assert server.log.read_text().count("offline MQTT subscriber is full") == 4
         server.rest("POST", f"namespaces/{cleared}/clearBacklog")
         server.restart()
         server.rest("POST", f"namespaces/{expired}/messageTTL", 25)

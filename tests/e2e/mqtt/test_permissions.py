@@ -5,6 +5,7 @@ import shlex
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
+from urllib.request import Request, urlopen
 
 import pulsar
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from benchmarks import mosquitto
 from harness import tools
 from harness.names import unique
+from harness.processes import capture
 from harness.security import token
 from harness.server import Server
 from harness.waiting import TIMEOUT_S
@@ -25,12 +27,11 @@ ACL_FILE = GUIDE.split("```text\n")[1].split("```")[0]
 
 
 def follow_the_guide(server: Server) -> None:
-    for name, text in (
-        ("mosquitto.acl", ACL_FILE),
-        ("admin.token", server.token),
-        *((f"{it}.password", PASSWORD) for it in USERS),
-    ):
-        (server.root / name).write_text(text)
+    (server.root / "mosquitto.acl").write_text(ACL_FILE)
+    (server.root / "admin.token").write_text(server.token)
+    (passwords := server.root / "mosquitto.passwd").touch(0o600)
+    for user, kind in zip(USERS, ("sha512-pbkdf2", "sha512-pbkdf2", "sha512"), strict=True):
+        tools.output(tools.mosquitto() / "bin/mosquitto_passwd", "-H", kind, "-b", passwords, user, PASSWORD)
     for command in re.findall(r"^geminga (admin .*)$", GUIDE, re.MULTILINE):
         arguments = [server.binary, *shlex.split(command), "--http", server.http, "--token-file", "admin.token"]
         subprocess.run(arguments, cwd=server.root, check=True, timeout=TIMEOUT_S)
@@ -69,6 +70,47 @@ def test_a_device_writes_and_reads_only_its_own_names(mqtt: Mqtt, version: int) 
     assert neighbour.try_publish(foreign, b"read only") == NOT_AUTHORIZED
     device.publish(f"devices/{device.name}/state", b"genuine")
     assert backend.receive(1) == [b"genuine"]
+
+
+@pytest.mark.parametrize(("version", "qos"), [(4, 0), (4, 1), (4, 2), (5, 0)])
+def test_a_denied_publish_is_dropped_and_the_device_stays(mqtt: Mqtt, version: int, qos: int) -> None:
+    device = login(mqtt, "sensor", version=version)
+    backend = login(mqtt, "backend").subscribe(f"devices/{device.name}/#")
+    device.publish(f"devices/{device.name}/commands", b"denied", qos=qos)
+    device.publish(f"devices/{device.name}/state", b"allowed", qos=qos)
+    assert backend.receive(1) == [b"allowed"]
+
+
+def test_dropped_publishes_are_counted_and_logged_and_can_be_refused_instead(secure: Server, mqtt: Mqtt) -> None:
+    def denied() -> float:
+        request = Request(f"{secure.http}/metrics/", headers={"Authorization": f"Bearer {secure.token}"})
+        with urlopen(request, timeout=TIMEOUT_S) as page:
+            counted = re.search(r"^geminga_mqtt_messages_denied_total.* (\S+)$", page.read().decode(), re.MULTILINE)
+        assert counted
+        return float(counted[1])
+
+    setting = "namespaces/public/default/property/mqtt.drop-denied-publishes"
+    before = denied()
+    device = login(mqtt, "sensor", version=4)
+    device.publish("forbidden", b"x")
+    assert denied() == before + 1 and "that its client may not publish" in secure.log.read_text()
+    secure.rest("PUT", f"{setting}/false")
+    try:
+        device.paho.publish("forbidden", b"x", 1)
+        device.await_disconnect()
+    finally:
+        secure.rest("PUT", f"{setting}/true")
+
+
+def test_an_import_of_passwords_names_the_lines_that_it_leaves_out(secure: Server, mqtt: Mqtt) -> None:
+    known = (secure.root / "mosquitto.passwd").read_text().splitlines()[0].partition(":")[2]
+    (secure.root / "more.passwd").write_text(f"new:{known}\nmodern:$argon2id$v=19$m=1,t=1,p=1$YQ$YQ\nsensor:{known}\n")
+    arguments = ["users", "import-mosquitto", "public", str(secure.root / "more.passwd"), "--http", secure.http]
+    status, output = capture(secure.binary, "admin", *arguments, "--token-file", str(secure.root / "admin.token"))
+    assert status and all(it in output for it in ("line 2", "Created 1 user", "keep their passwords: sensor")), output
+    login(mqtt, "new")
+    with pytest.raises(Refused):
+        mqtt.client(login=("new", "wrong"))
 
 
 def test_a_denial_wins(mqtt: Mqtt) -> None:

@@ -1,5 +1,6 @@
 """Remoting's requests one by one, and messages that cross to gRPC. These cases also pass on Apache RocketMQ."""
 
+import json
 import time
 import zlib
 from random import Random
@@ -8,6 +9,7 @@ import pytest
 
 from benchmarks import remoting as wire
 from benchmarks.remoting import Remoting
+from benchmarks.rocketmq_admin import Admin
 from harness.names import payloads, unique
 from harness.waiting import wait_until
 
@@ -85,3 +87,44 @@ def test_a_large_compressed_message(remoting: Remoting, other_remoting: Remoting
     (record,) = other_remoting.read_queue("group", topic, 1)
     # Geminga stores it uncompressed, and says so in the record's flags.
     assert (zlib.decompress(record.body) if is_reference else record.body) == body
+
+
+@pytest.mark.parametrize("unsubscribes", [False, True])
+def test_a_retry_is_the_message_at_its_offset_whatever_topic_the_listener_has_set(
+    admin: Admin, remoting: Remoting, topic: str, unsubscribes: bool
+) -> None:
+    group = unique("group")
+    audit = admin.topic(unique("audit"))
+    remoting.publish(audit, b"unrelated")
+    remoting.publish(topic, b"order")
+    remoting.join(group, topic)
+    (record,) = remoting.read_queue(group, topic, 1)
+    if unsubscribes:
+        remoting.join(group, audit)
+    named = topic if unsubscribes else audit
+    returned = {"originTopic": named, "originMsgId": record.properties["UNIQ_KEY"], "offset": record.log_offset}
+    remoting.call(wire.SEND_BACK, group=group, delayLevel=1, maxReconsumeTimes=16, **returned)
+    (retry,) = remoting.read_queue(group, f"%RETRY%{group}", 1)
+    assert (retry.body, retry.properties["RETRY_TOPIC"]) == (b"order", topic)
+
+
+@pytest.mark.parametrize("queues", [2])
+def test_messages_are_found_by_key(remoting: Remoting, other_remoting: Remoting, topic: str) -> None:
+    for body, queue, keys in ((b"first", 0, "a b"), (b"other", 0, "ab"), (b"second", 1, "b")):
+        remoting.publish(topic, body, queue, KEYS=keys)
+
+    def found(key: str) -> list[bytes]:
+        response = other_remoting.attempt(wire.QUERY, topic=topic, key=key, maxNum=32, beginTimestamp=0, endTimestamp=2**62)
+        return sorted(it.body for it in wire.records(response.body))
+
+    wait_until(lambda: found("b") == [b"first", b"second"], "the index has both")
+    assert found("c") == []
+
+
+def test_a_deleted_topic_loses_its_messages(admin: Admin, remoting: Remoting, topic: str) -> None:
+    remoting.publish(topic, b"old")
+    assert topic in json.loads(remoting.call(wire.TOPIC_CONFIG, topic=topic, lo=False).body)["topicName"]
+    for _ in range(2):
+        remoting.call(wire.DELETE_TOPIC, topic=topic)
+    assert remoting.attempt(wire.TOPIC_CONFIG, topic=topic, lo=False).code == wire.NO_TOPIC
+    assert remoting.publish(admin.topic(topic), b"new")["queueOffset"] == "0"

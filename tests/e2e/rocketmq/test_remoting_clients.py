@@ -1,5 +1,6 @@
 """Applications on the Remoting client and on the Spring starter get the same results as from Apache RocketMQ."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from benchmarks.apache_rocketmq import SHORT_RUN_OPTIONS
 from benchmarks.rocketmq_admin import GemingaAdmin
 from benchmarks.rocketmq_client import REMOTING_SOURCES, REMOTING_VERSIONS, program
+from harness.names import unique
 from harness.server import Server
 
 from .recorded import compare
@@ -65,3 +67,20 @@ def test_spring(target: Target, tmp_path: Path) -> None:
     results = sorted(line.removeprefix("result ") for line in output.splitlines() if line.startswith("result "))
     orders = ["COMMIT 2", "UNKNOWN 2", "delayed 2", "first of a batch 2", "flaky 2", "plain 1", "second of a batch 2"]
     assert (process.returncode, results) == (0, ["0 created", "1 paid", "2 shipped", *orders]), output
+
+
+@pytest.mark.full
+def test_mqadmin_and_request_reply(target: Target, topic: str, tmp_path: Path) -> None:
+    group = unique("group")
+    options = [*SHORT_RUN_OPTIONS, f"-Drocketmq.home.dir={tmp_path}"]
+    with program(tmp_path, options, "Operations", target.name_servers, topic, group, client="mqadmin") as process:
+        output = process.communicate()[0]
+    assert process.returncode == 0, output
+    _, updated, listed, reply, found, progress, reset, again, _, deleted, left = (
+        it.partition("\n")[2] for it in output.split("== ")
+    )
+    assert "success" in updated and "success" in deleted, output
+    assert topic in listed.split() and topic not in left.split(), output
+    assert reply == "answer question\n" and re.search(r"^[0-9A-F]{32,} +0 +0\b", found, re.MULTILINE), output
+    assert re.search(rf"^{topic[:32]}\S* +\S+ +0 +3 +2 +1 ", progress, re.MULTILINE), output
+    assert re.search(r"^\S+ +0 +0\s", reset, re.MULTILINE) and "[first, question, third]" in again, output

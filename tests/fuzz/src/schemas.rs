@@ -106,7 +106,7 @@ async fn subject(
         settings::configure(&subjects, None, false, &|it| it.compatibility = Some(Compatibility::Full));
     both_ways.await.expect("the settings are stored");
     let schema =
-        |text: &str| Schema { format, text: text.to_owned(), references: Vec::new(), guid: String::new() };
+        |text: &str| Schema::new(format, text.to_owned(), Vec::new());
     if let Ok(stored) = registration::register(&subjects, "s", schema(old), Imported::default()).await {
         assert_eq!(registration::find(&subjects, "s", schema(old), false).await.ok(), Some(stored));
         let _compatible_or_not = registration::test(&subjects, "s", schema(new), None).await;

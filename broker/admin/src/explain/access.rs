@@ -88,7 +88,7 @@ pub(crate) fn unchecked() -> Finding {
     finding(
         "access_unchecked",
         Warning,
-        "The check of rules, secrets and files did not end in time.".to_owned(),
+        "The check of rules, secrets, files and streams did not end in time.".to_owned(),
         None,
     )
 }

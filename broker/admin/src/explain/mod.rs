@@ -9,6 +9,7 @@
 //! | `links` | the broken links between nodes |
 //! | `write_ahead_log` | a slow or failed object store |
 //! | `access` | rules and files that are open to others |
+//! | `streams` | AMQP streams that outlive their policy |
 //! | `doctor`, `topic_checks` | the checks of the cluster, and of a broker's topics |
 //!
 //! `docs/operations/troubleshooting.md` lists the causes. Their names are part of the REST API.
@@ -23,6 +24,7 @@ mod producers;
 mod replication;
 pub(crate) mod scrub;
 mod storage;
+pub(crate) mod streams;
 mod subscription;
 mod topic_checks;
 mod write_ahead_log;

@@ -31,7 +31,7 @@ pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
     let set_aside = topic.set_aside.as_ref().map(|it| {
 let text = format!(
             "Clients of other protocols have not received {} that cannot be decoded: {}. The first is {}. A Pulsar \
-             client can still read them. They stay in the backlog until you acknowledge or skip them.",
+             client can still read them. They stay in the backlog, or move to the topic __unreadable-NAME.",
 count(it.entries, "entry"), it.reason, it.first);
 finding("entries_set_aside", Warning, text, facts.command("admin topics browse", ""))
 });

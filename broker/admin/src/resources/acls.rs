@@ -9,7 +9,7 @@ use crate::route::{GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission, check_role_name};
 use geminga_broker_catalog::acls::{Acl, ResourceType};
-use geminga_broker_catalog::{AclSelection, NamePatternError, NamespaceError, Policies};
+use geminga_broker_catalog::{AclSelection, NamePattern, NamePatternError, NamespaceError, Policies};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::NamespaceName;
 use geminga_common::tenant_pool::CpuBudget;
@@ -38,20 +38,25 @@ async fn list(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResul
     Ok(Json(rest.namespaces.acls().of(&namespace.name).with_grants(&namespace.policies.auth_policies)))
 }
 
-/// Compiles the patterns of new ACLs. Those of one RabbitMQ permission may revoke a right, and so do not wait for the pool.
+/// Compiles the patterns of new ACLs. Those of one RabbitMQ permission may revoke a right, and so do not wait for the
+/// tenant's schemas. Light ones do not wait at all.
 pub(super) async fn check_patterns(
     rest: &Rest,
     namespace: &NamespaceName,
     acls: &Acls,
 ) -> RestResult<Result<(), NamePatternError>> {
-    const INLINE_MAX: usize = 3;
+    const PERMISSION_ACLS: usize = 3;
+    const INLINE_WEIGHT_MAX: usize = 200;
     let with_patterns: Vec<_> =
         acls.iter().filter(|acl| acl.resource == ResourceType::Amqp).cloned().collect();
     if with_patterns.is_empty() {
         return Ok(Ok(()));
     }
     let classes = rest.namespaces.acls().classes().await.map_err(NamespaceError::from)?;
-    if with_patterns.len() <= INLINE_MAX {
+    let is_permission = with_patterns.len() <= PERMISSION_ACLS;
+    let is_light =
+        |acl: &Acl| NamePattern::weigh(&acl.name, classes).is_ok_and(|weight| weight <= INLINE_WEIGHT_MAX);
+    if is_permission && with_patterns.iter().all(is_light) {
         return Ok(with_patterns.iter().try_for_each(|acl| acl.check_pattern(classes)));
     }
     let check = move || {
@@ -61,7 +66,10 @@ pub(super) async fn check_patterns(
             if budget.allows_more() { acl.check_pattern(classes) } else { Err(NamePatternError::TooMany) }
         })
     };
-    let checked = rest.forwarder.core.tenant_pool().run(namespace.tenant(), check).await;
+    let pool = rest.forwarder.core.tenant_pool();
+    let tenant = namespace.tenant();
+    let checked =
+        if is_permission { pool.run_for_routing(tenant, check).await } else { pool.run(tenant, check).await };
     Ok(checked.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))?)
 }
 

@@ -93,7 +93,11 @@ async fn check_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Di
         Ok(admin.metadata.size().await.map_err(|error| ApiError::Unavailable(error.to_string()))?)
     };
     let scrubs = async { Ok(rest.backend.0.cluster().scrub_reports().await.unwrap_or_default()) };
-    let access = async { Ok(explain::access::findings(rest).await) };
+    let access = async {
+        let (access, streams) =
+            tokio::join!(explain::access::findings(rest), explain::streams::findings(rest));
+        Ok([access, streams].concat())
+    };
     let (brokers, bookies, leader, size, scrubs, access) = tokio::join!(
         in_time(brokers),
         in_time(bookies),

@@ -21,10 +21,12 @@ pub(crate) fn routes() -> Vec<Route> {
             .body::<Mirror>()
             .doc("Copy a Kafka cluster into the namespace (Geminga extension)"),
         Route::new(GET, &path, TenantAdmin, status)
+            .forwarded()
             .doc("Get the topics of the mirror, with their lag (Geminga extension)"),
         Route::new(DELETE, &path, SuperUser, delete)
             .doc("Stop the mirror, and keep its topics (Geminga extension)"),
         Route::new(POST, namespace_path("/mirror/promote"), TenantAdmin, promote)
+            .forwarded()
             .body::<Promotion>()
             .doc("Let mirror topics take producers once they have caught up (Geminga extension)"),
     ]
@@ -41,6 +43,7 @@ fn failure(error: MirrorError) -> RestError {
     match error {
         MirrorError::NotFound => RestError::not_found("The namespace has no mirror"),
         MirrorError::Refused(reason) => RestError::precondition(reason),
+        MirrorError::NotOwner(owner) => ApiError::NotOwner(owner).into(),
         MirrorError::Unavailable(reason) => ApiError::Unavailable(reason).into(),
     }
 }

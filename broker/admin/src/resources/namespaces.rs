@@ -71,6 +71,7 @@ async fn get(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Json<
     let mut policies = Policies::clone(&*policies_of(rest, name)?);
     policies.auth_policies = policies.auth_policies.with_acls(name, &rest.namespaces.acls().of(name));
     (policies.incarnation, policies.acls, policies.client_quotas) = Default::default();
+    policies.bounds_sessions = false;
     policies.is_allow_auto_update_schema.get_or_insert(rest.namespaces.settings().get().schema_auto_update);
     replication::rename_clusters(&mut policies, |name| rest.namespaces.clusters().names().to_public(name));
     Ok(Json(Stored(policies)))

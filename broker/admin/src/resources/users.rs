@@ -86,12 +86,14 @@ struct NewSecret {
     secret: String,
 }
 
-/// The password of a user.
+/// The password of a user, or its hash.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct NewPassword {
     /// 1 to 512 bytes, without control characters.
-    password: String,
+    password: Option<String>,
+    /// The hash in a line of Mosquitto's password file. SCRAM cannot use it.
+    mosquitto_hash: Option<String>,
 }
 
 /// The token to revoke.
@@ -155,10 +157,25 @@ async fn list_rights(
 
 async fn hashed(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult<User> {
     // The parser's error could quote the password.
-    let given = typed(req.json_required()?)
-        .map_err(|_| RestError::bad_request(r#"the body must be {"password": "…"}"#));
-    let NewPassword { password } = given?;
-    Ok(User { credentials: hash(rest, tenant, password).await?, ..User::default() })
+    let credentials = match typed(req.json_required()?) {
+        Ok(NewPassword { password: Some(password), mosquitto_hash: None }) => {
+            hash(rest, tenant, password).await?
+        }
+        Ok(NewPassword { password: None, mosquitto_hash: Some(text) }) => {
+            super::require_level(rest, Level::MIGRATION, "a hash of Mosquitto").await?;
+            let hashed = rest
+                .forwarder
+                .core
+                .tenant_pool()
+                .hash_password(tenant, move || scram::from_mosquitto(&text))
+                .await;
+            let hashed = hashed.map_err(|stopped| crate::api::ApiError::Unavailable(stopped.to_string()))?;
+            let rule = "the hash must start with $6$, or with $7$ and at most 16384 rounds. Set the password instead";
+            [hashed.ok_or_else(|| RestError::precondition(rule))?].into()
+        }
+        _ => return Err(RestError::bad_request(r#"the body must be {"password": "…"}"#)),
+    };
+    Ok(User { credentials, ..User::default() })
 }
 
 /// Checks and hashes a new password.

@@ -84,7 +84,7 @@ pub(crate) fn router(dispatcher: Arc<Dispatcher>) -> Router {
     Router::new().fallback(handle).with_state(dispatcher)
 }
 
-async fn handle(
+pub(super) async fn handle(
     State(dispatcher): State<Arc<Dispatcher>>,
     Extension(connection): Extension<Arc<ConnectionInfo>>,
     request: axum::extract::Request,
@@ -133,7 +133,8 @@ async fn dispatch(
         req.read_body(body).await?;
     }
     // RabbitMQ's tools follow no redirects.
-    let forwards = rest.forwarder.replaces_redirects() || req.uri.path().starts_with("/api/");
+    let forwards =
+        rest.forwarder.replaces_redirects() || route.is_forwarded || req.uri.path().starts_with("/api/");
     let work = run_on_owner(route, &rest, method, &req, forwards);
     match audited(route, &rest, method, &req, Box::pin(work)).await {
         Err(error) if connection.is_tls => Err(keep_redirect_on_tls(&rest, error).await),

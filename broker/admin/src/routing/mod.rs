@@ -3,5 +3,6 @@
 pub(super) mod dispatch;
 mod gzip;
 pub(super) mod openapi;
+pub(super) mod registry_port;
 mod spans;
 pub(super) mod table;

@@ -37,9 +37,10 @@ pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), Namesp
             Err(NamespaceError::NamespaceExists(_)) => continue,
             prepared => prepared?,
         };
+        let bounds_sessions = namespaces.has_level(Level::MIGRATION).await?;
         written.push((
             keys.namespace(&name),
-            encode(&Policies { incarnation, ..namespaces.initial_policies() }),
+            encode(&Policies { incarnation, bounds_sessions, ..namespaces.initial_policies() }),
             false,
         ));
     }

@@ -49,6 +49,18 @@ pub struct ScramCredential {
     /// Set if the hashed secret is not the password, but RabbitMQ's hash of it. SCRAM cannot use such a credential.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub imported_salt: Option<[u8; 4]>,
+    /// The same for Mosquitto's hash. From cluster level 8 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mosquitto_salt: Option<MosquittoSalt>,
+}
+
+/// How Mosquitto has hashed a password.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MosquittoSalt {
+    /// The rounds of PBKDF2 with SHA-512. `None` for one SHA-512 of the password and the salt.
+    pub iterations: Option<u32>,
+    /// The salt, in base64.
+    pub salt: String,
 }
 
 impl ScramCredential {

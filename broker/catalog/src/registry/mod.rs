@@ -429,7 +429,8 @@ impl Namespaces {
             // The tenant's revision also proves that no namespace was created since these checks.
             self.quotas().check_new_namespace(name).await?;
             let incarnation = self.incarnations().prepare_namespace(name).await?;
-            let value = encode(&Policies { incarnation, ..policies.clone() });
+            let bounds_sessions = self.has_level(Level::MIGRATION).await?;
+            let value = encode(&Policies { incarnation, bounds_sessions, ..policies.clone() });
             let _admitted = self.charge(name.tenant()).admit(&key, None, Some(value.len())).await?;
             if !self.acls().of(name).is_empty() {
                 // The watch has not yet reported that the sweep has deleted the ACLs of an earlier namespace.

@@ -509,6 +509,18 @@ impl Namespaces {
         self.caches().topics.get(&self.keys().topic_settings(topic))
     }
 
+    /// The topics without partitions whose record matches.
+    #[must_use]
+    pub fn plain_topics_with(&self, matches: impl Fn(&TopicRecord) -> bool) -> Vec<TopicName> {
+        let keys = self.keys();
+        let prefix = keys.all_topic_settings_prefix();
+        let mut partitioned_keys = self.caches().topics.collect_under(&prefix, |key, record| {
+            matches(record).then(|| keys.all_partitioned_prefix() + &key[prefix.len()..])
+        });
+        partitioned_keys.retain(|key| self.caches().partitioned.get(key).is_none());
+        partitioned_keys.iter().filter_map(|key| keys.partitioned_of_key(key)).collect()
+    }
+
     /// Changes a topic's record by compare-and-set; `change` may run several times. A record that becomes
     /// empty is deleted.
     ///

@@ -117,13 +117,13 @@ pub(crate) struct Contexts {
 }
 
 impl Contexts {
+    #[allow(clippy::disallowed_methods)] // a user's file, outside any simulation
     pub(crate) fn load() -> Result<Self> {
         let Some(path) = file() else { return Ok(Self::default()) };
-        let text = match fs::read_to_string(&path) {
+        let failed = || format!("{}: reading {}", Code::CONFIG_UNREADABLE, path.display());
+        let text = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => {
-                read.with_context(|| format!("{}: reading {}", Code::CONFIG_UNREADABLE, path.display()))?
-            }
+            read => geminga_common::text::decode(&read.with_context(failed)?).with_context(failed)?,
         };
         toml::from_str(&text).map_err(|error| {
             let text =

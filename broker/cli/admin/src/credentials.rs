@@ -59,11 +59,11 @@ impl Credentials {
             return Ok(self.token()?.map(Login::Token));
         };
         let file = File::read(path).map_err(|error| anyhow!("{}: --password-file: {error}", error.code()))?;
-        let password = str::from_utf8(&file.bytes).ok().and_then(|text| text.lines().next());
+        let password = geminga_common::text::first_line(&file.bytes).ok();
         let password = password.filter(|line| !line.is_empty()).with_context(|| {
             format!("{}: the first line of {} is not a password", Code::CONFIG_INVALID, path.display())
         })?;
-        Ok(Some(Login::Basic { user: user.clone(), password: password.to_owned() }))
+        Ok(Some(Login::Basic { user: user.clone(), password }))
     }
 
     /// Completes these credentials with a context's. An identity replaces the context's as a whole.
@@ -118,7 +118,7 @@ impl Credentials {
 /// Reads the token file that `flag` names.
 pub(crate) fn read_token(path: &Path, flag: &str) -> Result<String> {
     let file = File::read(path).map_err(|error| anyhow!("{}: {flag}: {error}", Code::TOKEN_UNUSABLE))?;
-    parse_token(&file.bytes, path.display())
+    parse_token(&file.utf8(), path.display())
 }
 
 fn parse_token(bytes: &[u8], source: impl Display) -> Result<String> {

@@ -5,11 +5,13 @@ use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use geminga_common::error::Code;
+use geminga_common::text::{self, TextError};
 use geminga_proto::admin::ValueEncoding;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::Path;
 
@@ -76,8 +78,17 @@ pub(crate) fn open(path: Option<&Path>) -> Result<(Box<dyn Read + Send>, Option<
     Ok((Box::new(file), metadata.is_file().then_some(metadata.len())))
 }
 
-pub(crate) fn strip_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+/// Reads a whole input of at most `bytes_max`, and decodes it with a function of [`text`].
+pub(crate) fn read<T>(path: &Path, bytes_max: u64, decode: fn(&[u8]) -> Result<T, TextError>) -> Result<T> {
+    let failed = |cause: &dyn Display| {
+        coded(Code::BAD_REQUEST, format_args!("cannot read {}: {cause}", path.display()))
+    };
+    let mut bytes = Vec::new();
+    open(Some(path))?.0.take(bytes_max + 1).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(failed(&format_args!("it has more than {bytes_max} bytes")));
+    }
+    decode(&bytes).map_err(|error| failed(&error))
 }
 
 /// Splits the input into messages. Skips a byte-order mark and blank lines, and accepts CRLF.
@@ -114,7 +125,7 @@ impl<R: Read> Records<R> {
                 [0xff, 0xfe, ..] | [0xfe, 0xff, ..] if self.line == 1 => {
                     return Err("the input is UTF-16; convert it to UTF-8".to_owned());
                 }
-                text if self.line == 1 => strip_bom(text),
+                first if self.line == 1 => text::strip_bom(first),
                 text => text,
             };
             let text = text.strip_suffix(b"\n").unwrap_or(text);

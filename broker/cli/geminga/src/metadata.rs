@@ -57,7 +57,9 @@ impl Default for Settings {
 
 #[allow(clippy::disallowed_methods)] // start-up only, never simulated
 fn read(what: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
-    std::fs::read(path).with_context(|| format!("GM-6005: {what} {} cannot be read", path.display()))
+    let failed = || format!("GM-6005: {what} {} cannot be read", path.display());
+    let bytes = std::fs::read(path).with_context(failed)?;
+    Ok(geminga_common::text::to_utf8(&bytes).with_context(failed)?.into_owned())
 }
 
 fn is_set(path: &Path) -> bool {

@@ -8,7 +8,7 @@ use crate::error::TopicError;
 use crate::policies::TopicPolicies;
 use crate::topic::compaction::Progress;
 use crate::topic::context::TopicContext;
-use crate::topic::{expiry_ms, is_reserved};
+use crate::topic::{expiry_ms, follows_retention, is_reserved};
 use crate::topics::Topics;
 use crate::unloaded_stats::{LEAD, StoredBacklog, UnloadedTopic};
 use futures::StreamExt as _;
@@ -126,7 +126,8 @@ pub(super) fn due_ms(
     backlogs: &[StoredBacklog],
 ) -> Option<u64> {
     let (now_ms, rules) = (context.clock.wall_ms(), &policies.backlog);
-    let floor = cursors.iter().map(|(.., image)| image.acked.floor).min();
+    let holds = cursors.iter().filter(|(.., image)| !follows_retention(&image.properties, policies));
+    let floor = holds.map(|(.., image)| image.acked.floor).min();
     let oldest_ms = backlogs.iter().filter(|it| it.entries > 0).map(|it| it.oldest_ms.unwrap_or(0)).min();
     let is_retained = (policies.keeps_entries() && state.totals().0 > 0)
         || state.side.iter().any(|side| side.purpose == Purpose::Compacted);

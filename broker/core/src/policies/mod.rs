@@ -171,6 +171,8 @@ pub(crate) struct TopicPolicies {
     pub(crate) is_mirror: bool,
     /// The lowest index of a new message: where the source of a promoted mirror has ended.
     pub(crate) promoted_at: u64,
+    /// The lowest first index: where that source has started.
+    pub(crate) promoted_from: u64,
     /// The maximum size of an entry, in bytes.
     pub(crate) message_size_max: Option<u64>,
     /// The longest time from a message's publish time to its delivery time.

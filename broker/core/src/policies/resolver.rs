@@ -86,6 +86,9 @@ impl PolicyResolver {
         let mut policies = TopicPolicies {
             is_mirror: mirror.is_some_and(|it| !it.is_promoted()),
             promoted_at: mirror.and_then(|it| it.end_of(name.partition_index()?)).unwrap_or(0),
+            promoted_from: mirror
+                .and_then(|it| it.firsts.get(name.partition_index()? as usize).copied())
+                .unwrap_or(0),
             limits: levels.limits(),
             encryption_required: levels.namespace.is_some_and(|n| n.encryption_required),
             message_size_max: positive(levels.topic.and_then(|t| t.max_message_size)),

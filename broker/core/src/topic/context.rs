@@ -13,6 +13,7 @@ use crate::topic::conversion::ConversionCache;
 use crate::transaction::Transport;
 use crate::transaction::recorded::RecordedCommits;
 use crate::unloaded_stats::UnloadedStats;
+use crate::watched_holds::WatchedHolds;
 use geminga_broker_catalog::{BackupHolds, Namespaces};
 use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::{Clock, Mono};
@@ -75,6 +76,7 @@ pub(crate) struct TopicContext {
     pub(crate) publish_latency: LatencyHistogram,
     pub(crate) metrics: BrokerMetrics,
     pub(crate) unloaded: UnloadedStats,
+    pub(crate) holds: WatchedHolds,
     /// An id of this broker process, unique for each start of any broker in the cluster.
     pub(crate) boot: u64,
     pub(crate) ids: AtomicU64,

@@ -76,7 +76,9 @@ pub use indexed::{
 pub(crate) use offloader::footers::IndexingReader;
 pub(crate) use offloader::restore;
 pub use request::*;
+pub(crate) use set_aside::UNREADABLE_SUBSCRIPTION;
 pub use sink::*;
+pub(crate) use subscriptions::holds::{Holds, TopicHolds};
 pub use subscriptions::indexed_cursor::{CursorProgress, IndexedCursor, Presence};
 pub use subscriptions::leased::{LeasedTopic, Start};
 pub(crate) use subscriptions::queue_cursor::is_reserved;
@@ -84,5 +86,5 @@ pub use subscriptions::queue_cursor::{CursorStatus, QueueCursor, QueueEntry};
 pub use subscriptions::unacked_runs::{BacklogRange, UnackedRuns};
 pub use subscriptions::unclaimed::UNCLAIMED_SUBSCRIPTION;
 pub use subscriptions::work::{Place, Work, WorkProtocol, WorkQueue};
-pub(crate) use subscriptions::{IDLE_SINCE, expiry_ms};
+pub(crate) use subscriptions::{IDLE_SINCE, expiry_ms, follows_retention};
 pub(crate) use suspended::SuspendedClients;

@@ -16,9 +16,11 @@ use geminga_common::ids::{LedgerId, Position};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::SubscriptionName;
 use prost::Message;
+use std::sync::LazyLock;
 
 /// Keeps the entries that neither a work queue nor a retention keeps.
-const SUBSCRIPTION: &str = "__unreadable";
+pub(crate) static UNREADABLE_SUBSCRIPTION: LazyLock<SubscriptionName> =
+    LazyLock::new(|| SubscriptionName::parse("__unreadable").expect("a valid subscription name"));
 /// Only this many of the oldest runs are stored.
 const RUNS_MAX: usize = 1000;
 
@@ -28,6 +30,10 @@ pub(super) type Unreadable = Vec<(Position, String)>;
 #[derive(Default)]
 pub(super) struct SetAside {
     pub(super) entries: Holes,
+    /// Those that [`crate::stuck_entries`] has copied since the topic was loaded.
+    pub(super) copied: Holes,
+    /// The stored list was full, so later entries may be missing.
+    pub(super) is_incomplete: bool,
     reason: String,
 }
 
@@ -47,7 +53,12 @@ impl SetAside {
             let end = u32::try_from(first.checked_add(length)?).ok()?;
             entries.insert_range(LedgerId(ledger), first..end.into());
         }
-        Some(Box::new(Self { entries, reason }))
+        Some(Box::new(Self {
+            entries,
+            copied: Holes::default(),
+            is_incomplete: runs.len() >= 3 * RUNS_MAX,
+            reason,
+        }))
     }
 
     fn encode(&self) -> Bytes {
@@ -64,11 +75,15 @@ impl SetAside {
 
 /// Lists entries.
 pub(super) fn record(topic: &mut TopicState, cursors: &CursorLog, mut entries: Unreadable) {
+    if !entries.is_empty() {
+        topic.context.holds.watch(&topic.name);
+    }
     entries.retain(|(at, _)| topic.set_aside.get_or_insert_default().entries.insert(*at));
     let Some(((first, reason), list)) = entries.into_iter().next().zip(topic.set_aside.as_mut()) else {
         return;
     };
     list.entries.remove_below(topic.log.first_position());
+    list.copied.remove_below(topic.log.first_position());
     if list.reason != reason {
         tracing::warn!(
             code = %Code::MESSAGE_UNREADABLE, topic = %topic.name, %first, reason,
@@ -86,7 +101,7 @@ pub(super) fn keep(subs: &mut Subscriptions, topic: &mut TopicState, entries: Un
     if topic.closing {
         return;
     }
-    let name = SubscriptionName::parse(SUBSCRIPTION).expect("a valid subscription name");
+    let name = UNREADABLE_SUBSCRIPTION.clone();
     match entries.iter().map(|(at, _)| *at).min() {
         Some(first) if !topic.policies.keeps_entries() && subs.get(&name).is_none() => {
             // A limit on subscriptions must not stop the reader.
@@ -102,7 +117,7 @@ pub(super) fn keep(subs: &mut Subscriptions, topic: &mut TopicState, entries: Un
 
 /// The listed entries that a subscription or a retention still keeps.
 pub(super) fn snapshot(subs: &Subscriptions, topic: &TopicState) -> Option<SetAsideSnapshot> {
-    let SetAside { entries, reason } = topic.set_aside.as_deref()?;
+    let SetAside { entries, reason, .. } = topic.set_aside.as_deref()?;
     let (mut kept, is_retained) = (entries.clone(), topic.policies.keeps_entries());
     kept.remove_below(if is_retained { topic.positions(false).first() } else { subs.lowest_floor()? });
     Some(SetAsideSnapshot { entries: kept.len(), first: kept.first()?, reason: reason.clone() })

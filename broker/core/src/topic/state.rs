@@ -136,6 +136,9 @@ impl TopicState {
         }
         self.set_aside =
             attachments.get(&AttachmentKey::SetAside).and_then(|stored| SetAside::decode(stored));
+        if self.set_aside.is_some() {
+            self.context.holds.watch(&self.name);
+        }
     }
 
     /// The tenant's storage quota, if it is reached.

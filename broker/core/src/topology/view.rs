@@ -1,6 +1,7 @@
 //! Finds the topics of namespaces and the owners of many topics at once, from memory.
 
 use crate::core::Core;
+use crate::error::TopicError;
 use futures::StreamExt as _;
 use geminga_broker_catalog::{NamespaceError, TopicDirectory};
 use geminga_broker_cluster::ownership::BundleOwner;
@@ -62,6 +63,11 @@ impl Topology {
         });
         let leaders: HashMap<_, _> = lookups.buffer_unordered(ASSIGN_CONCURRENCY).collect().await;
         bundles.iter().map(|bundle| leaders[bundle].clone()).collect()
+    }
+
+    /// Fails with [`TopicError::NotOwner`] if the name belongs to another broker. No such topic needs to exist.
+    pub async fn require_owned(&self, name: &TopicName) -> Result<(), TopicError> {
+        self.core.topics.bundles.grant(name).await.map(drop)
     }
 
     async fn leader(&self, bundle: &Bundle) -> Option<Leader> {

@@ -88,6 +88,11 @@ impl Attempts {
         (at != NEVER).then_some(at)
     }
 
+    /// The number of a message's next delivery.
+    pub(super) fn next(&self, index: u64) -> u32 {
+        self.all.get(&index).map_or(1, |it| it.record.attempts.saturating_add(1))
+    }
+
     /// Whether only its key can keep a message from being delivered.
     pub(super) fn is_ready(&self, index: u64) -> bool {
         self.all.get(&index).is_none_or(|it| it.record.state == State::Ready)

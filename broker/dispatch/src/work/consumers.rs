@@ -1,7 +1,8 @@
 //! The consumers and polls of a queue. Consumers take turns within their credit. Polls come after them, in order of
 //! arrival, and each takes as much as it can.
 
-use super::types::{ConsumerId, Demand, NEVER, Sink};
+use super::attempts::Attempts;
+use super::types::{ConsumerId, Demand, NEVER, Policy, Sink};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,7 +27,11 @@ pub struct Consumers<S> {
     /// Those that may get a message, in the order in which they do.
     available: BTreeSet<(Reverse<i64>, u64, ConsumerId)>,
     is_single_active: bool,
-    oldest: Option<ConsumerId>,
+    activates_by_priority: bool,
+    /// The single active consumer. `None` while one waits to take over.
+    active: Option<ConsumerId>,
+    /// The consumer that was active, while another waits to take over.
+    outranked: Option<ConsumerId>,
     /// A logical time.
     now: u64,
     pub(super) polls: VecDeque<Poll<S>>,
@@ -35,9 +40,18 @@ pub struct Consumers<S> {
 }
 
 impl<S> Consumers<S> {
-    pub(super) fn new(is_single_active: bool) -> Self {
-        let (all, available, polls) = Default::default();
-        Self { all, available, is_single_active, oldest: None, now: 0, polls, polls_until_ms: NEVER }
+    pub(super) fn new(policy: &Policy) -> Self {
+        Self {
+            all: BTreeMap::new(),
+            available: BTreeSet::new(),
+            is_single_active: policy.single_active,
+            activates_by_priority: policy.single_active && policy.activates_by_priority,
+            active: None,
+            outranked: None,
+            now: 0,
+            polls: VecDeque::new(),
+            polls_until_ms: NEVER,
+        }
     }
 
     /// The consumers by id.
@@ -67,7 +81,7 @@ impl<S> Consumers<S> {
         change(it);
         let is_available = it.demand.messages > 0
             && it.demand.bytes > 0
-            && (!self.is_single_active || self.oldest == Some(id));
+            && (!self.is_single_active || self.active == Some(id));
         if !is_available || key(it) != before {
             self.available.remove(&before);
         }
@@ -80,8 +94,31 @@ impl<S> Consumers<S> {
     pub fn add(&mut self, id: ConsumerId, demand: Demand, sink: S) {
         self.now += 1;
         self.all.insert(id, Consumer { sink, demand, joined: self.now, served: self.now });
-        self.oldest.get_or_insert(id);
+        let is_outranked = |active: &mut ConsumerId| self.all[&*active].demand.priority < demand.priority;
+        if self.all.len() == 1 {
+            self.active = Some(id);
+        } else if self.activates_by_priority
+            && let Some(outranked) = self.active.take_if(is_outranked)
+        {
+            self.outranked = Some(outranked);
+            self.update(outranked, |_| {});
+        }
         self.update(id, |_| {});
+    }
+
+    fn first_in_rank(&self) -> Option<ConsumerId> {
+        let rank =
+            |it: &Consumer<S>| (Reverse(self.activates_by_priority.then_some(it.demand.priority)), it.joined);
+        self.all.iter().min_by_key(|(_, it)| rank(it)).map(|(id, _)| *id)
+    }
+
+    /// Activates the next consumer, unless one is active.
+    pub(super) fn finish_takeover(&mut self) {
+        if self.active.is_none() {
+            self.outranked = None;
+            self.active = self.first_in_rank();
+            self.active.into_iter().for_each(|id| self.update(id, |_| {}));
+        }
     }
 
     /// Adds to a consumer's credit.
@@ -108,8 +145,10 @@ impl<S> Consumers<S> {
         self.polls.retain(|it| !is_removed(it.id));
         self.all.retain(|id, _| !is_removed(*id));
         self.available.retain(|(_, _, id)| !is_removed(*id));
-        self.oldest = self.all.iter().min_by_key(|(_, it)| it.joined).map(|(id, _)| *id);
-        self.oldest.into_iter().for_each(|id| self.update(id, |_| {}));
+        let is_unchallenged = self.outranked.is_some() && self.outranked == self.first_in_rank();
+        if self.active.take_if(|id| is_removed(*id)).is_some() || is_unchallenged {
+            self.finish_takeover();
+        }
     }
 
     /// The holder, lease and sink that the next message goes to.
@@ -142,12 +181,14 @@ impl<S> Consumers<S> {
     }
 
     /// Removes the first poll if it has messages, and cannot take the one with this index and size.
-    pub(super) fn take_full(&mut self, next: Option<(u64, i64)>) -> Option<Poll<S>>
+    pub(super) fn take_full(&mut self, next: Option<(u64, i64)>, attempts: &Attempts) -> Option<Poll<S>>
     where
         S: Sink,
     {
         let takes = |it: &Poll<S>, (index, bytes)| {
-            it.sink.takes(index).unwrap_or(it.demand.messages > 0 && it.demand.bytes >= bytes)
+            it.sink
+                .takes(index, attempts.next(index))
+                .unwrap_or(it.demand.messages > 0 && it.demand.bytes >= bytes)
         };
         self.polls.pop_front_if(|it| it.has_messages && !next.is_some_and(|next| takes(it, next)))
     }

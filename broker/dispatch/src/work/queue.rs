@@ -64,7 +64,7 @@ impl<S: Sink> Queue<S> {
     #[must_use]
     pub fn new(policy: Policy, dead_letters: Option<DeadLetterSink<S::Content>>) -> Self {
         Self {
-            consumers: Consumers::new(policy.single_active),
+            consumers: Consumers::new(&policy),
             supply: Supply::default(),
             changes: Changes::default(),
             earlier_ttls: Vec::new(),
@@ -93,10 +93,10 @@ impl<S: Sink> Queue<S> {
         self.policy = Policy { max_deliveries, max_held, ..self.policy };
     }
 
-    /// Replaces the policy, except for its priorities and `single_active`. A sink is added if there is none.
+    /// Replaces the policy, except for its priorities and the choice of a single active consumer. A sink is added if there is none.
     pub fn reconfigure(&mut self, policy: Policy, dead_letters: Option<DeadLetterSink<S::Content>>) {
-        self.policy =
-            Policy { priorities: self.policy.priorities, single_active: self.policy.single_active, ..policy };
+        let Policy { priorities, single_active, activates_by_priority, .. } = self.policy;
+        self.policy = Policy { priorities, single_active, activates_by_priority, ..policy };
         self.dead_letters = self.dead_letters.take().or(dead_letters);
     }
 
@@ -282,6 +282,12 @@ impl<S: Sink> Queue<S> {
             }
             _ if !it.is_held() => return false,
             Outcome::Reject => self.put(index, it.with(State::Dying(DeathReason::Rejected))),
+            Outcome::Interrupted => {
+                self.released += 1;
+                self.changes.failed.push((index, it.record.attempts));
+                it.record.attempts = it.record.attempts.saturating_sub(1).max(1);
+                self.put(index, it.with(State::Ready));
+            }
             Outcome::Unsent => {
                 it.record.attempts -= 1;
                 self.put(index, it.with(State::Ready));
@@ -427,6 +433,9 @@ impl<S: Sink> Queue<S> {
         if self.waits_for_scan() {
             return Err(Need::Scan);
         }
+        if self.attempts.held == 0 {
+            self.consumers.finish_takeover();
+        }
         let (lane, index) = self.next_ready().ok_or(Need::Nothing)?;
         self.wanted = Some(lane);
         let may_hold =
@@ -496,7 +505,7 @@ impl<S: Sink> Queue<S> {
             self.finish(index);
             return Ok(());
         }
-        let attempt = self.attempts.all.get(&index).map_or(1, |it| it.record.attempts.saturating_add(1));
+        let attempt = self.attempts.next(index);
         let is_redelivery = attempt > 1 || index < self.supply.uncertain_below;
         sink.deliver(Receipt { index, attempt, is_redelivery }, content);
         let state = State::Held(now_ms.saturating_add(lease_ms.unwrap_or(NEVER)));
@@ -512,7 +521,10 @@ impl<S: Sink> Queue<S> {
     }
 
     fn end_full_poll(&mut self, next: Option<(u64, i64)>) -> bool {
-        self.consumers.take_full(next).map(|mut it| it.sink.end(&self.stats(), None)).is_some()
+        self.consumers
+            .take_full(next, &self.attempts)
+            .map(|mut it| it.sink.end(&self.stats(), None))
+            .is_some()
     }
 
     fn send_dead_letters(&mut self) -> Option<Need> {

@@ -28,6 +28,8 @@ pub struct Policy {
     pub max_held: Option<u64>,
     /// Whether only the oldest consumer gets messages.
     pub single_active: bool,
+    /// With `single_active`, a consumer of a higher priority takes over once no message is held.
+    pub activates_by_priority: bool,
 }
 
 /// How priorities order a queue.
@@ -90,8 +92,8 @@ pub trait Sink {
         true
     }
 
-    /// Overrides the credit of a poll that has messages: whether it takes this one too.
-    fn takes(&self, _index: u64) -> Option<bool> {
+    /// Overrides the credit of a poll that has messages: whether it takes this one too, as the attempt with this number.
+    fn takes(&self, _index: u64, _attempt: u32) -> Option<bool> {
         None
     }
 
@@ -141,6 +143,8 @@ pub enum Outcome {
     Reject,
     /// No client has seen the message, so the attempt does not count.
     Unsent,
+    /// The client has left, perhaps because of another message. Only a first attempt counts, to mark the redelivery, and never as the last one.
+    Interrupted,
 }
 
 /// Why a message is dead-lettered.

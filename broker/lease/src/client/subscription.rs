@@ -102,7 +102,7 @@ impl Subscription {
     }
 
     /// Returns messages of one poll that the client has not seen.
-    pub(super) fn return_unseen<'a>(&self, deliveries: impl Iterator<Item = &'a Delivery>) {
+    pub fn return_unseen<'a>(&self, deliveries: impl Iterator<Item = &'a Delivery>) {
         let receipts: Vec<_> = deliveries.map(|delivery| delivery.receipt).collect();
         if let Some(&first) = receipts.first() {
             self.send(first, LeaseRequest::Return(receipts));

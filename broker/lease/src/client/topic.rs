@@ -246,6 +246,11 @@ impl Topic {
         Ok(changed.await.map_err(|error| TopicError::namespace(&topic, error))?)
     }
 
+    /// Changes the properties of an existing topic.
+    pub async fn update_properties(&self, change: &(dyn Fn(&mut Properties) + Sync)) -> Result<()> {
+        self.change_properties(&self.admin(TopicOperation::UpdateMetadata)?, change).await
+    }
+
     /// Sets a property of an existing topic unless it has a value. Any client of the topic may cause this.
     pub async fn default_property(&self, name: &str, value: &str) -> Result<()> {
         if self.properties()?.contains_key(name) {
@@ -358,5 +363,6 @@ fn add(total: &mut TopicStats, partition: TopicStats) {
         sum.expired += part.expired;
         sum.receivers = sum.receivers.max(part.receivers);
         sum.paused |= part.paused;
+        sum.per_minute += part.per_minute;
     }
 }

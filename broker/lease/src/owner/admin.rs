@@ -110,6 +110,7 @@ async fn stats(topic: &LeasedTopic) -> Result<TopicStats> {
             expired: of_queue.timed_out,
             receivers: of_queue.consumers,
             paused: is_paused(&sub.properties),
+            per_minute: (60.0 * sub.rates[0]) as u64,
         };
         if sub.name == *UNCLAIMED_SUBSCRIPTION {
             stats.unclaimed = counts.depth + counts.deferred;

@@ -26,6 +26,7 @@ pub use declarations::{DEFAULT_TYPE_PROPERTY, exchange_types};
 pub use format::AmqpFormat;
 pub use management::{
     Backlog, Connections, Exchanges, Management, ManagementError, Messages, Policies, QueueDeletion, Queues,
+    is_decoded_key,
 };
 pub use names::ROOT_PROPERTY;
 pub use server::AmqpServer;

@@ -35,7 +35,6 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod throttle;
-mod topic_changes;
 mod transaction_requests;
 mod transactions;
 mod unconfirmed;
@@ -44,4 +43,3 @@ mod wire;
 pub use format::KafkaFormat;
 pub use listeners::NamedListener;
 pub use server::{KafkaListeners, KafkaServer};
-pub use topic_changes::{ChangeResult, TopicChanges};

@@ -26,15 +26,9 @@ impl Login {
         default_namespace: &NamespaceName,
     ) -> Result<Self, Reason> {
         let name = info.name.as_deref().unwrap_or_default();
-        let (namespace, user) = match name.match_indices('/').nth(1) {
-            Some((at, _)) => (Some(&name[..at]), &name[at + 1..]),
-            None if name.contains('/') => (Some(name), ""),
-            None => (None, name),
-        };
-        let namespace =
-            namespace.map(NamespaceName::parse).transpose().map_err(|_| Reason::BadCredentials)?;
+        let (namespace, user) = NamespaceName::split_login(name).map_err(|_| Reason::BadCredentials)?;
         let credentials = match info.password.filter(|password| !password.is_empty()) {
-            Some(password) => Credentials::from_secret(user, &password)
+            Some(password) => Credentials::from_secret(user.unwrap_or_default(), &password)
                 .in_tenant(namespace.as_ref().unwrap_or(default_namespace).tenant()),
             None => certificate.map_or(Credentials::None, Credentials::Certificate),
         };

@@ -39,6 +39,7 @@ pub(crate) struct Metrics {
     pub(crate) invalid_packets: Counter,
     pub(crate) received: Counter,
     pub(crate) refused: Counter,
+    pub(crate) denied: Counter,
     pub(crate) sent: Counter,
     pub(crate) oversized: Counter,
     pub(crate) dropped: Counter,
@@ -56,11 +57,13 @@ impl Metrics {
         page.counter("geminga_mqtt_messages_received_total", help, labels, self.received.get());
         let help = "MQTT messages and wills that were refused.";
         page.counter("geminga_mqtt_messages_refused_total", help, labels, self.refused.get());
+        let help =
+            "MQTT messages that their client may not publish, and that were dropped without telling it.";
+        page.counter("geminga_mqtt_messages_denied_total", help, labels, self.denied.get());
         page.counter("geminga_mqtt_messages_sent_total", "PUBLISH packets sent.", labels, self.sent.get());
         let help = "MQTT messages skipped because they exceed a subscriber's Maximum Packet Size.";
         page.counter("geminga_mqtt_messages_oversized_total", help, labels, self.oversized.get());
-        let help =
-            "MQTT messages dropped from the full queues of sessions that have been offline for too long.";
+        let help = "MQTT messages dropped from the full queues of sessions that have been offline for too long, or hold too much.";
         page.counter("geminga_mqtt_messages_dropped_total", help, labels, self.dropped.get());
     }
 }

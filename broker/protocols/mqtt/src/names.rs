@@ -50,7 +50,7 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
 
 /// Whether a filter is valid. A `$share/group/` prefix must be removed first.
 pub(crate) fn is_valid_filter(filter: &str) -> bool {
-    is_valid_path(filter) && geminga_broker_catalog::acls::is_topic_filter(filter)
+    is_valid_path(filter) && geminga_common::names::is_topic_filter(filter)
 }
 
 /// Whether a valid filter matches a name. A leading wildcard does not match a name that starts with `$`.

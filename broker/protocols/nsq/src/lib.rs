@@ -13,5 +13,4 @@ mod server;
 mod tcp;
 mod wire;
 
-pub use http::TopicDeleter;
 pub use server::NsqServer;

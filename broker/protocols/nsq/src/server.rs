@@ -1,10 +1,11 @@
 //! The entry point for the broker.
 
 use crate::context::{Context, Shared};
-use crate::http::{self, TopicDeleter};
+use crate::http;
 use crate::tcp;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
+use geminga_broker_core::topic_changes::TopicChanges;
 use geminga_broker_lease::Leases;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::NamespaceName;
@@ -48,7 +49,7 @@ impl NsqServer {
         address: SocketAddr,
         permit: &'a ConnectionPermit,
         namespace: &'a NamespaceName,
-        deleter: &'a dyn TopicDeleter,
+        deleter: &'a dyn TopicChanges,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let cx = Context { shared: &self.0, address: &address.to_string(), permit, namespace };

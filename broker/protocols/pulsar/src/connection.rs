@@ -22,6 +22,7 @@ use geminga_common::connections::ConnectionPermit;
 use geminga_common::ids::RequestId;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::low_priority::LowPriorityPool;
+use geminga_common::spoken::Spoken;
 use geminga_common::tasks::OnFailure;
 use geminga_common::tls::{ReadHalf, Stream};
 use geminga_proto::decode::{DecodeError, decode_command, decode_connect, peek_type};
@@ -134,6 +135,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
         never = close_when_evicted(permit, &peer) => match never {},
     };
     shared.log_end(&peer, address, &end);
+    permit.report_other_protocol(&[Spoken::Pulsar], core.clock().mono());
     match &end {
         End::Unauthenticated(error) => access::refuse(&connection.cx, *error),
         End::NotRelayed(error) => {
@@ -213,7 +215,8 @@ impl Connection<'_> {
                 read = self.input.read(socket), if reading => match read {
                     Ok(0) => return End::ClosedByPeer,
                     Ok(bytes) => {
-                        self.cx.listed.meter.received(bytes);
+                        let unparsed = self.input.unparsed();
+                        self.cx.listed.meter.received(&unparsed[unparsed.len() - bytes..]);
                         if let Err(end) = self.handle_read().await {
                             return end;
                         }

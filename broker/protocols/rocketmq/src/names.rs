@@ -17,6 +17,10 @@ fn checked(name: &str, bytes_max: usize, code: Code) -> Result<&str, Status> {
     Err(code.with(format!("a name has 1 to {bytes_max} letters, digits or %|_-. and does not start with __")))
 }
 
+pub(crate) fn is_valid_topic(name: &str) -> bool {
+    checked(name, TOPIC_BYTES_MAX, Code::IllegalTopic).is_ok()
+}
+
 pub(crate) fn in_namespace(namespace: &NamespaceName, local: &str) -> Result<TopicName, Status> {
     TopicName::new(Domain::Persistent, namespace.clone(), local)
         .map_err(|error| Code::IllegalTopic.with(error.to_string()))

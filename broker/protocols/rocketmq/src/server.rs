@@ -12,6 +12,7 @@ use crate::remoting;
 use crate::timers::Timers;
 use futures::future::BoxFuture;
 use geminga_broker_core::Core;
+use geminga_broker_core::topic_changes::TopicChanges;
 use geminga_broker_lease::Leases;
 use geminga_common::budget::Budget;
 use geminga_common::connections::ConnectionPermit;
@@ -90,6 +91,7 @@ impl RocketMqServer {
         [address, local]: [SocketAddr; 2],
         permit: &'a ConnectionPermit,
         namespace: &'a NamespaceName,
+        topic_changes: &'a Arc<dyn TopicChanges>,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let _counted = self.deps.metrics.connections.clone();
@@ -113,7 +115,13 @@ impl RocketMqServer {
                         .await
                 }
                 Ok(Ok(&[first])) => {
-                    let shared = (self.check_back.clone(), budgets, self.anonymous_budget.clone());
+                    permit.connection().meter.received(&[first]);
+                    let shared = remoting::Shared {
+                        check_back: self.check_back.clone(),
+                        budgets,
+                        anonymous: self.anonymous_budget.clone(),
+                        topic_changes: topic_changes.clone(),
+                    };
                     Box::pin(remoting::serve(
                         peer,
                         shared,

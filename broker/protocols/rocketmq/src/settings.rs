@@ -1,6 +1,11 @@
 //! The settings of topics and groups, read from topic and subscription properties.
 
+use crate::names;
 use crate::wire::{Code, MessageType, Status};
+use geminga_broker_catalog::reserved::RETRY_PREFIX;
+use geminga_broker_core::Core;
+use geminga_broker_lease::topic_properties;
+use geminga_common::names::NamespaceName;
 use std::collections::BTreeMap;
 
 pub(crate) type Properties = BTreeMap<String, String>;
@@ -8,6 +13,12 @@ pub(crate) type Properties = BTreeMap<String, String>;
 pub(crate) const MESSAGE_TYPE: &str = "rocketmq.message-type";
 /// Set for a topic when a Remoting client creates or consumes it.
 pub(crate) const APPEND_WHEN_DUE: &str = "rocketmq.append-when-due";
+pub(crate) const FIFO: &str = "rocketmq.fifo";
+pub(crate) const MAX_ATTEMPTS: &str = "rocketmq.max-attempts";
+pub(crate) const RETRY_DELAYS: &str = "rocketmq.retry-delays-ms";
+/// With `false` for a whole group, its consumers get no messages, or those that broadcast get none.
+pub(crate) const CONSUME: &str = "rocketmq.consume";
+pub(crate) const BROADCAST: &str = "rocketmq.broadcast";
 /// The longest invisible time and retry delay.
 pub(crate) const INVISIBLE_MS_MAX: u64 = 12 * 3600 * 1000;
 const SERVED_TYPES: [MessageType; 4] =
@@ -35,6 +46,16 @@ const TYPE: Syntax<MessageType> = ("NORMAL, FIFO, DELAY or TRANSACTION", |text| 
 fn read<T>(layers: &[&Properties], name: &str, (valid, parse): Syntax<T>) -> Result<Option<T>, Status> {
     let invalid = || Code::BadRequest.with(format!("the property {name} must be {valid}"));
     layers.iter().find_map(|it| it.get(name)).map(|text| parse(text).ok_or_else(invalid)).transpose()
+}
+
+/// The settings of a group on all topics. They are the properties of its retry topic.
+pub(crate) fn of_group(core: &Core, namespace: &NamespaceName, group: &str) -> Properties {
+    let topic = names::in_namespace(namespace, &format!("{RETRY_PREFIX}{group}"));
+    topic.map(|topic| topic_properties(core, &topic)).unwrap_or_default()
+}
+
+pub(crate) fn is_off(properties: &Properties, name: &str) -> bool {
+    properties.get(name).is_some_and(|value| value == "false")
 }
 
 pub(crate) struct TopicSettings {
@@ -71,11 +92,9 @@ impl TopicSettings {
     pub(crate) fn group(&self, subscription: &Properties) -> Result<GroupSettings, Status> {
         let (layers, default) = ([subscription, &self.properties], GroupSettings::default());
         Ok(GroupSettings {
-            is_fifo: read(&layers, "rocketmq.fifo", BOOLEAN)?
-                .unwrap_or(self.message_type == Some(MessageType::Fifo)),
-            max_attempts: read(&layers, "rocketmq.max-attempts", POSITIVE)?.unwrap_or(default.max_attempts),
-            retry_delays_ms: read(&layers, "rocketmq.retry-delays-ms", DELAYS)?
-                .unwrap_or(default.retry_delays_ms),
+            is_fifo: read(&layers, FIFO, BOOLEAN)?.unwrap_or(self.message_type == Some(MessageType::Fifo)),
+            max_attempts: read(&layers, MAX_ATTEMPTS, POSITIVE)?.unwrap_or(default.max_attempts),
+            retry_delays_ms: read(&layers, RETRY_DELAYS, DELAYS)?.unwrap_or(default.retry_delays_ms),
         })
     }
 }

@@ -30,6 +30,7 @@ pub(super) fn rules(
         max_deliveries: settings.delivery_limit.map(|requeues| requeues.saturating_add(1)),
         max_held: None,
         single_active: settings.single_active,
+        activates_by_priority: settings.is_quorum(),
     };
     let dead_letters: DeadLetterSink<Bytes> = Box::new(move |letters| drop(events.try_send(Some(letters))));
     (policy, settings.dead_letters.then_some(dead_letters))
@@ -93,6 +94,7 @@ pub(super) fn apply(engine: &mut Engine, link: u64, command: &Command) {
                 Outcome::Reject => work::Outcome::Reject,
                 Outcome::Requeue => work::Outcome::Release(None),
                 Outcome::Unsent => work::Outcome::Unsent,
+                Outcome::Interrupted => work::Outcome::Interrupted,
             };
             engine.settle(index, Claim::Holder(link), outcome);
         }
@@ -102,6 +104,6 @@ pub(super) fn apply(engine: &mut Engine, link: u64, command: &Command) {
 
 pub(super) fn requeue_all(engine: &mut Engine, link: u64) {
     for (index, _) in engine.held_by(link) {
-        engine.settle(index, Claim::Holder(link), work::Outcome::Release(None));
+        engine.settle(index, Claim::Holder(link), work::Outcome::Interrupted);
     }
 }

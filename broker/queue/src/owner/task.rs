@@ -385,7 +385,8 @@ impl<'a> Task<'a> {
     async fn call(&mut self, key: ConsumerId, call: Call, notices: Sink<Notice>) -> Result<(), QueueError> {
         let answer =
             |result: Result<_, _>| notices(Notice::Answer(key.1, result.map(|it| (it, None))), Bytes::new());
-        let (shows_count, is_get) = (self.settings.delivery_limit.is_some(), matches!(call, Call::Get));
+        let shows_count = self.settings.delivery_limit.is_some() || self.settings.is_quorum();
+        let is_get = matches!(call, Call::Get);
         let outlet = Outlet {
             notices: notices.clone(),
             id: key.1,

@@ -17,7 +17,9 @@ pub use decoder::ValueDecoder;
 pub use dictionary::{Dictionary, HeaderRemover, Unknown};
 
 use crate::error::{SchemaError, excerpt};
-use crate::subjects::{Format, Imported, Reference, Schema, SubjectError, Subjects, Version, registration};
+use crate::subjects::{
+    Format, Imported, Origin, Reference, Schema, SubjectError, Subjects, Version, registration,
+};
 use crate::types::{COPY_OF, SchemaData, SchemaType, SchemaVersion};
 use crate::values::{AvroTypes, ValueType};
 use crate::{SchemaRegistry, proto_file};
@@ -226,12 +228,13 @@ impl History {
         text: String,
         references: Vec<Reference>,
     ) -> Result<Version, SubjectError> {
-        let (schema, is_own) =
-            (Schema { format, text, references, guid: String::new() }, subject == self.subject);
+        let schema = Schema::new(format, text, references);
+        let is_own = subject == self.subject;
         // A soft deleted version stays deleted. The subjects of imports are shared, so their rules apply.
         match registration::find(&self.subjects, subject, schema.clone(), is_own).await {
             Err(SubjectError::SubjectNotFound(_) | SubjectError::SchemaNotFound) => {
-                let imported = Imported { is_copy: is_own, ..Imported::default() };
+                let origin = if is_own { Origin::Conversion } else { Origin::Client };
+                let imported = Imported { origin, ..Imported::default() };
                 registration::register(&self.subjects, subject, schema, imported).await
             }
             found => found,

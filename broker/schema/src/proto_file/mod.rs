@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `limits` | refuses input that could exhaust the compiler's stack or break its assumptions |
 //! | `builtin` | the files that clients import without a reference |
+//! | `options` | removes the options of a file that uses undefined ones |
 //! | `print` | writes a compiled file as text |
 //! | `compatibility` | Confluent's rules for changes |
 
 mod builtin;
 mod compatibility;
 mod limits;
+mod options;
 mod print;
 #[cfg(test)]
 mod tests;
@@ -38,10 +40,18 @@ pub(crate) struct ProtoFile {
     /// The text that was given, if it was no descriptor.
     source: Option<String>,
     printed: String,
+    /// It was compiled without its options, because one is not defined.
+    lacks_options: bool,
 }
 
-/// The file to compile, and the texts of the others by import path. Nothing is read from disk.
-struct Sources(File, Arc<HashMap<String, String>>);
+/// The texts of the files that can be imported, by their paths. Nothing is read from disk.
+type Imports = Arc<HashMap<String, String>>;
+
+struct Sources {
+    compiled: File,
+    imports: Imports,
+    drops_options: bool,
+}
 
 fn parse(name: &str, text: &str) -> Result<File, protox::Error> {
     limits::check_text(text).map_err(protox::Error::new)?;
@@ -53,18 +63,20 @@ fn parse(name: &str, text: &str) -> Result<File, protox::Error> {
 
 impl FileResolver for Sources {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
-        if name == NAME {
-            return Ok(self.0.clone());
-        }
-        match self.1.get(name).cloned().or_else(|| builtin::source(name)) {
-            Some(text) => parse(name, &text),
-            None => GoogleFileResolver::new().open_file(name),
-        }
+        let file = if name == NAME {
+            self.compiled.clone()
+        } else if let Some(text) = self.imports.get(name).cloned().or_else(|| builtin::source(name)) {
+            parse(name, &text)?
+        } else {
+            return GoogleFileResolver::new().open_file(name);
+        };
+        Ok(if self.drops_options { options::remove(file.into()).into() } else { file })
     }
 }
 
-fn link(file: File, imports: &Arc<HashMap<String, String>>) -> Result<FileDescriptor, String> {
-    let mut compiler = protox::Compiler::with_file_resolver(Sources(file, imports.clone()));
+fn link(compiled: File, imports: &Imports, drops_options: bool) -> Result<FileDescriptor, String> {
+    let mut compiler =
+        protox::Compiler::with_file_resolver(Sources { compiled, imports: imports.clone(), drops_options });
     let pool = compiler.open_file(NAME).map_err(excerpt)?.descriptor_pool();
     pool.get_file_by_name(NAME).ok_or_else(|| "the file is empty".to_owned())
 }
@@ -113,24 +125,33 @@ impl ProtoFile {
     /// `imports` has the path and the text of each file that it imports, directly or not.
     pub(crate) fn compile(schema: &str, imports: Vec<(String, String)>) -> Result<Self, String> {
         let imports = Arc::new(imports.into_iter().collect());
-        let compile =
-            |text: &str| link(parse(NAME, text).map_err(|error| excerpt(format!("{error:?}")))?, &imports);
-        let (descriptor, source) = match STANDARD.decode(schema) {
+        let (text, is_source) = match STANDARD.decode(schema) {
             _ if schema.trim().is_empty() => return Err("it is empty".into()),
             // Only the text is stored, so it is the text that must be valid.
-            Ok(encoded) => (compile(&print::file(&link(decode(encoded)?, &imports)?)?)?, None),
-            Err(_) => (compile(schema)?, Some(schema.to_owned())),
+            Ok(encoded) => {
+                let file = decode(encoded)?;
+                let linked = link(file.clone(), &imports, false).or_else(|_| link(file, &imports, true))?;
+                (print::file(&linked)?, false)
+            }
+            Err(_) => (schema.to_owned(), true),
         };
-        Ok(Self { printed: print::file(&descriptor)?, descriptor, source })
+        let file = parse(NAME, &text).map_err(|error| excerpt(format!("{error:?}")))?;
+        // Confluent's registry does not look up options, so files often use one without its import.
+        let (descriptor, lacks_options) = match link(file.clone(), &imports, false) {
+            Ok(descriptor) => (descriptor, false),
+            Err(_) => (link(file, &imports, true)?, true),
+        };
+        let source = (is_source || lacks_options).then_some(text);
+        Ok(Self { printed: print::file(&descriptor)?, descriptor, source, lacks_options })
     }
 
     pub(crate) fn text(&self) -> &str {
         self.source.as_ref().unwrap_or(&self.printed)
     }
 
-    /// A text that is the same for all notations of the file.
+    /// A text that is the same for all notations of the file, if its options are defined.
     pub(crate) fn identity(&self) -> &str {
-        &self.printed
+        if self.lacks_options { self.text() } else { &self.printed }
     }
 
     pub(crate) fn serialized(&self) -> String {

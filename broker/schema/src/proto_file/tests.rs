@@ -95,6 +95,23 @@ fn changes_follow_confluents_rules() {
 }
 
 #[test]
+fn a_file_with_undefined_options_keeps_its_text_and_is_compared() {
+    let text = |kind: &str, limit: u32| {
+        format!(
+            r#"syntax = "proto3"; option (owner) = "a"; option unknown = 1;
+            enum E {{ option allow_alias = true; A = 0 [(label) = "a"]; B = 0; }}
+            message M {{ {kind} a = 1 [(rules).max = {limit}]; map<string, E> b = 2; }}"#
+        )
+    };
+    let file = compile(&text("int32", 1));
+    assert_eq!(file.text(), text("int32", 1));
+    assert_ne!(file.identity(), compile(&text("int32", 2)).identity());
+    assert_eq!(compile(&file.serialized()).can_read(&file, &mut Budget::default()), Ok(()));
+    assert!(compile(&text("string", 1)).can_read(&file, &mut Budget::default()).is_err());
+    assert!(ProtoFile::compile(&text("Undefined", 1), Vec::new()).is_err());
+}
+
+#[test]
 fn files_that_could_harm_the_compiler_are_refused() {
     let nested = |opening: &str| format!("{}{}", opening.repeat(50_000), "}".repeat(50_000));
     for text in [

@@ -103,8 +103,10 @@ async fn release(subjects: &Subjects, change: &mut Change, name: &str, id: u32) 
     {
         change.writes.insert(schema_key(id), None);
         change.state.bytes = change.state.bytes.saturating_sub(schema_bytes(&schema));
-        if subjects.read(&guid_key(&schema.guid)).await? == Some(id) {
-            change.writes.insert(guid_key(&schema.guid), None);
+        for guid in std::iter::once(&schema.guid).chain(&schema.source_guid) {
+            if subjects.read(&guid_key(guid)).await? == Some(id) {
+                change.writes.insert(guid_key(guid), None);
+            }
         }
     }
     Ok(())

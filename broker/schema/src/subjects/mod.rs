@@ -23,5 +23,5 @@ pub(crate) use parsed::with_parsed;
 pub use queries::Selector;
 pub(crate) use records::State;
 pub use records::{Compatibility, Format, Mode, Reference, Schema, Settings, Version};
-pub use registration::Imported;
+pub use registration::{Imported, Origin};
 pub use store::Subjects;

@@ -47,17 +47,8 @@ impl Parsed {
             Self::Protobuf(file) => (file.text().to_owned(), file.identity().to_owned()),
             Self::Json(parsed) => (avro::compact(&schema.text), parsed.identity()),
         };
-        let mut references: Vec<_> =
-            schema.references.iter().map(|it| (&it.name, &it.subject, it.version)).collect();
-        references.sort_unstable();
-        let hashed = digest::digest(
-            &digest::SHA256,
-            serde_json::json!([schema.format, identity, references]).to_string().as_bytes(),
-        );
-        let hex = |range: std::ops::Range<usize>| {
-            hashed.as_ref()[range].iter().map(|it| format!("{it:02x}")).collect::<String>()
-        };
-        (schema.text, schema.guid) = (text, [0..4, 4..6, 6..8, 8..10, 10..16].map(hex).join("-"));
+        schema.guid = hash(&schema, &identity);
+        schema.text = text;
         schema
     }
 
@@ -71,11 +62,25 @@ impl Parsed {
     }
 }
 
-/// A valid schema from a request. It holds the tenant's turn.
+/// A hash in the form of a GUID. `identity` stands for the schema's text.
+fn hash(schema: &Schema, identity: &str) -> String {
+    let mut references: Vec<_> =
+        schema.references.iter().map(|it| (&it.name, &it.subject, it.version)).collect();
+    references.sort_unstable();
+    let hashed = serde_json::json!([schema.format, identity, references]).to_string();
+    let hashed = digest::digest(&digest::SHA256, hashed.as_bytes());
+    let hex = |range: std::ops::Range<usize>| {
+        hashed.as_ref()[range].iter().map(|it| format!("{it:02x}")).collect::<String>()
+    };
+    [0..4, 4..6, 6..8, 8..10, 10..16].map(hex).join("-")
+}
+
+/// An accepted schema from a request. It holds the tenant's turn.
 pub(super) struct Submitted {
     /// As it would be stored.
     pub(super) schema: Schema,
-    parsed: Arc<Parsed>,
+    /// An error only for a schema that a mirror copies or has copied.
+    parsed: std::result::Result<Arc<Parsed>, String>,
     turn: Turn,
 }
 
@@ -94,17 +99,17 @@ fn check_new(schema: &Schema, dependencies: &Dependencies) -> std::result::Resul
     }
 }
 
-/// Whether one of a subject's newest versions has this text. Serializers register their schema at every start.
-async fn is_stored(subjects: &Subjects, name: &str, schema: &Schema) -> Result<bool> {
+/// The schema with this text among a subject's newest versions. Serializers register their schema at every start.
+async fn with_same_text(subjects: &Subjects, name: &str, schema: &Schema) -> Result<Option<Schema>> {
     const SEARCHED_MAX: usize = 32;
     let compact = avro::compact(&schema.text);
     for version in subjects.subject(name).await?.visible(true).rev().take(SEARCHED_MAX) {
         let stored = subjects.schema(version.id).await?;
         if stored.format == schema.format && (stored.text == schema.text || stored.text == compact) {
-            return Ok(true);
+            return Ok(Some(stored));
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
 async fn referenced(subjects: &Subjects, reference: &Reference, with_deleted: bool) -> Result<Version> {
@@ -142,8 +147,14 @@ async fn dependencies(subjects: &Subjects, schema: &Schema) -> Result<Dependenci
     Ok(all)
 }
 
-/// Validates a schema for a subject, and resolves its references to the latest versions.
-pub(super) async fn submit(subjects: &Subjects, name: &str, mut schema: Schema) -> Result<Submitted> {
+/// Validates a schema for a subject, and resolves its references to the latest versions. A mirrored schema that is
+/// not valid here is accepted as a text.
+pub(super) async fn submit(
+    subjects: &Subjects,
+    name: &str,
+    mut schema: Schema,
+    is_mirrored: bool,
+) -> Result<Submitted> {
     if schema.text.len() > DATA_BYTES_MAX || schema.references.len() > REFERENCES_MAX {
         return Err(Invalid(format!(
             "it has more than {DATA_BYTES_MAX} bytes or {REFERENCES_MAX} references"
@@ -152,20 +163,38 @@ pub(super) async fn submit(subjects: &Subjects, name: &str, mut schema: Schema) 
     // Editors on Windows may start a file with a byte-order mark.
     schema.text = schema.text.trim_start_matches('\u{feff}').to_owned();
     for reference in &mut schema.references {
-        reference.version = referenced(subjects, reference, false).await?.number.into();
+        reference.version = referenced(subjects, reference, is_mirrored).await?.number.into();
     }
     let turn = subjects.turn().await;
     let dependencies = dependencies(subjects, &schema).await?;
-    let check = move || (check_new(&schema, &dependencies), schema, dependencies);
-    let (checked, schema, dependencies) = turn.run(check).await?;
-    if let Err(reason) = checked
-        && !is_stored(subjects, name, &schema).await?
-    {
-        return Err(Invalid(reason));
+    let unchecked = schema.clone();
+    let given = dependencies.clone();
+    let check = move || check_new(&unchecked, &given).and_then(|()| parse(unchecked, given));
+    let reason = match turn.run(check).await? {
+        Ok((schema, parsed)) => return Ok(Submitted { schema, parsed: Ok(parsed), turn }),
+        Err(reason) => reason,
+    };
+    let Some(stored) = with_same_text(subjects, name, &schema).await? else {
+        if !is_mirrored {
+            return Err(Invalid(reason));
+        }
+        schema.guid = hash(&schema, &schema.text);
+        return Ok(Submitted { schema, parsed: Err(reason), turn });
+    };
+    let unchecked = schema.clone();
+    let parsed = turn.run(move || parse(unchecked, dependencies)).await?;
+    if stored.references == schema.references {
+        let schema = Schema { source_guid: schema.source_guid, ..stored };
+        return Ok(Submitted { schema, parsed: parsed.map(|(_, parsed)| parsed), turn });
     }
-    let parse = move || Parsed::new(&schema, dependencies).map(|parsed| (parsed.stored(schema), parsed));
-    let (schema, parsed) = turn.run(parse).await?.map_err(Invalid)?;
-    Ok(Submitted { schema, parsed: Arc::new(parsed), turn })
+    let (schema, parsed) = parsed.map_err(Invalid)?;
+    Ok(Submitted { schema, parsed: Ok(parsed), turn })
+}
+
+/// A schema as it would be stored, and parsed.
+fn parse(schema: Schema, dependencies: Dependencies) -> std::result::Result<(Schema, Arc<Parsed>), String> {
+    let parsed = Parsed::new(&schema, dependencies)?;
+    Ok((parsed.stored(schema), Arc::new(parsed)))
 }
 
 /// The conflicts with the first of `versions` that has any.
@@ -177,14 +206,19 @@ pub(super) async fn conflicts(
 ) -> Result<Vec<String>> {
     let (mut budget, mut bytes) = (Budget::default(), 0);
     for Version { id, number, .. } in versions {
-        let (stored, new, number) = (subjects.schema(*id).await?, submitted.parsed.clone(), *number);
+        let stored = subjects.schema(*id).await?;
+        let new = submitted.parsed.clone().map_err(Invalid)?;
+        let number = *number;
         let dependencies = dependencies(subjects, &stored).await?;
         bytes += stored.text.len() + dependencies.iter().map(|(_, text)| text.len()).sum::<usize>();
         if bytes > COMPARED_BYTES_MAX {
             return Err(too_complex());
         }
         let compare = move || -> Result<(Vec<String>, Budget)> {
-            let (old, mut conflicts) = (Parsed::new(&stored, dependencies).map_err(Invalid)?, Vec::new());
+            let old = Parsed::new(&stored, dependencies).map_err(|reason| {
+                Invalid(format!("it cannot be compared with version {number}: {reason}. Set the level NONE"))
+            })?;
+            let mut conflicts = Vec::new();
             let backward =
                 (rule.backward, &*new, &old, format!("it cannot read the data of version {number}"));
             let forward = (rule.forward, &old, &*new, format!("version {number} cannot read its data"));

@@ -39,6 +39,17 @@ pub struct Schema {
     pub references: Vec<Reference>,
     /// A hash that is equal for schemas that differ only in notation. Empty in a request.
     pub guid: String,
+    /// The GUID that the source of a mirror has given it. Records may name it in a header.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_guid: Option<String>,
+}
+
+impl Schema {
+    /// A schema that is not stored yet.
+    #[must_use]
+    pub fn new(format: Format, text: String, references: Vec<Reference>) -> Self {
+        Self { format, text, references, guid: String::new(), source_guid: None }
+    }
 }
 
 /// Which versions a new schema is compared with, and in which direction.
@@ -172,7 +183,7 @@ mod tests {
         assert_eq!(encode(&state), format!(r#"{{"v":1,"r":{{"last_id":2,"bytes":3,{stored_settings}}}}}"#));
         let references = vec![Reference { name: "n".into(), subject: "s".into(), version: 1 }];
         assert_eq!(
-            encode(&Schema { format: Format::Json, text: "{}".into(), references, guid: "g".into() }),
+            encode(&Schema { guid: "g".into(), ..Schema::new(Format::Json, "{}".into(), references) }),
             r#"{"v":1,"r":{"format":"JSON","text":"{}","references":[{"name":"n","subject":"s","version":1}],"guid":"g"}}"#
         );
     }

@@ -26,8 +26,29 @@ pub struct Imported {
     pub id: Option<u32>,
     /// Its version in the subject.
     pub number: Option<u32>,
-    /// The broker copies it, so it needs neither the import mode nor a check of compatibility.
-    pub is_copy: bool,
+    /// Who adds it.
+    pub origin: Origin,
+}
+
+/// Who adds a schema. The broker's own copies need neither the import mode nor a check of compatibility.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Origin {
+    /// A request.
+    #[default]
+    Client,
+    /// The policy `schema-conversion`.
+    Conversion,
+    /// A mirror. What its source stores is accepted, even if it cannot be parsed here.
+    Mirror {
+        /// The version is soft deleted at the source.
+        is_deleted: bool,
+    },
+}
+
+impl Origin {
+    fn is_mirror(self) -> bool {
+        matches!(self, Self::Mirror { .. })
+    }
 }
 
 /// The newest version of a subject that has this schema.
@@ -40,7 +61,7 @@ pub fn find<'a>(
     Box::pin(async move {
         let subject = subjects.subject(name).await?;
         Selector::Latest.find(name, &subject, with_deleted)?;
-        let guid = parsed::submit(subjects, name, schema).await?.schema.guid;
+        let guid = parsed::submit(subjects, name, schema, false).await?.schema.guid;
         subject.visible(with_deleted).rfind(|it| it.guid == guid).cloned().ok_or(SubjectError::SchemaNotFound)
     })
 }
@@ -59,7 +80,7 @@ pub async fn test(
         subject.versions = vec![selector.find(name, &subject, false)?.clone()];
     }
     let settings = subject.settings.within(subjects.state().await?.settings);
-    check(subjects, &parsed::submit(subjects, name, schema).await?, &subject, settings).await
+    check(subjects, &parsed::submit(subjects, name, schema, false).await?, &subject, settings).await
 }
 
 async fn check(
@@ -81,7 +102,8 @@ pub fn register<'a>(
     imported: Imported,
 ) -> BoxFuture<'a, Result<Version>> {
     Box::pin(async move {
-        let submitted = parsed::submit(subjects, name, schema).await?;
+        let is_mirrored = imported.origin.is_mirror();
+        let submitted = parsed::submit(subjects, name, schema, is_mirrored).await?;
         let is_same = |it: &&Version| {
             it.guid == submitted.schema.guid
                 && imported.id.is_none_or(|id| id == it.id)
@@ -89,14 +111,19 @@ pub fn register<'a>(
         };
         let mut passed = None;
         for _ in 0..ATTEMPTS {
-            let (mut change, subject) = (subjects.begin().await?, subjects.subject(name).await?);
-            if let Some(version) = subject.visible(false).rfind(is_same) {
-                return Ok(version.clone());
+            let mut change = subjects.begin().await?;
+            let subject = subjects.subject(name).await?;
+            if let Some(version) = subject.visible(is_mirrored).rfind(is_same) {
+                keep_source_guid(subjects, &mut change, version.id, &submitted.schema).await?;
+                if change.writes.is_empty() || subjects.commit(change).await? {
+                    return Ok(version.clone());
+                }
+                continue;
             }
             let settings = subject.settings.within(change.state.settings);
             match (writable(name, settings)?, imported.id) {
                 (Mode::Import, Some(_)) => {}
-                _ if imported.is_copy => {}
+                _ if imported.origin != Origin::Client => {}
                 (Mode::Import, None) => {
                     return Err(NotPermitted(format!("Subject {name} is not in read-write mode")));
                 }
@@ -123,6 +150,21 @@ pub fn register<'a>(
         }
         Err(SubjectError::Interrupted)
     })
+}
+
+/// Lets clients find the schema `id` by the GUID that `schema` has at its source, if any.
+async fn keep_source_guid(subjects: &Subjects, change: &mut Change, id: u32, schema: &Schema) -> Result<()> {
+    let Some(guid) = &schema.source_guid else { return Ok(()) };
+    if subjects.read::<u32>(&guid_key(guid)).await?.is_none() {
+        change.writes.insert(guid_key(guid), Some(encode(&id)));
+    }
+    if let Some(stored) = subjects.stored_schema(id).await?.filter(|it| it.source_guid.is_none()) {
+        let before = schema_bytes(&stored);
+        let stored = Schema { source_guid: Some(guid.clone()), ..stored };
+        change.state.bytes += schema_bytes(&stored) - before;
+        change.writes.insert(schema_key(id), Some(encode(&stored)));
+    }
+    Ok(())
 }
 
 /// Finds or stores the schema, and returns its id.
@@ -161,14 +203,16 @@ async fn add(
         return Err(SubjectError::Invalid(format!("the next version is {next}, not {number}")));
     }
     let id = store(subjects, change, schema, imported.id).await?;
+    keep_source_guid(subjects, change, id, schema).await?;
+    let is_mirrored = imported.origin.is_mirror();
     // The new version takes the place of soft deleted ones with the same schema.
-    let replaced =
-        subject.versions.extract_if(.., |it| it.deleted && it.id == id && it.referrers.is_empty()).count();
+    let is_replaced = |it: &mut Version| it.deleted && it.id == id && it.referrers.is_empty() && !is_mirrored;
+    let replaced = subject.versions.extract_if(.., is_replaced).count();
     let Err(at) = subject.versions.binary_search_by_key(&number, |it| it.number) else {
         return Err(NotPermitted(format!("the subject already has a version {number}")));
     };
-    let version =
-        Version { number, id, guid: schema.guid.clone(), deleted: false, referrers: BTreeSet::new() };
+    let deleted = imported.origin == Origin::Mirror { is_deleted: true };
+    let version = Version { number, id, guid: schema.guid.clone(), deleted, referrers: BTreeSet::new() };
     subject.versions.insert(at, version.clone());
     change.state.bytes =
         (change.state.bytes + version_bytes(name)).saturating_sub(replaced as u64 * version_bytes(name));
@@ -188,8 +232,10 @@ async fn add(
             Some(target) => target,
             None => subjects.subject(&reference.subject).await?,
         };
-        let live =
-            target.versions.iter_mut().find(|it| i64::from(it.number) == reference.version && !it.deleted);
+        let live = target
+            .versions
+            .iter_mut()
+            .find(|it| i64::from(it.number) == reference.version && (is_mirrored || !it.deleted));
         let deleted = || SubjectError::Invalid(format!("the reference {} has been deleted", reference.name));
         live.ok_or_else(deleted)?.referrers.insert(id);
         changed.insert(&reference.subject, target);

@@ -5,7 +5,7 @@
 //! | `state` | [`State`] |
 //! | `s/{subject}` | [`Subject`] |
 //! | `i/{id}` | [`Schema`] |
-//! | `g/{guid}` | the id of the schema with this hash |
+//! | `g/{guid}` | the id of the schema with this hash, or with this GUID at a mirror's source |
 //! | `u/{id}/{subject}` | empty; the subject has a version with this id |
 //!
 //! Every change compares and rewrites `state`, so the changes of a namespace are serializable, on any broker.

@@ -80,6 +80,12 @@ impl DurableFloor {
         self.protected.first().map(|(floor, _)| *floor)
     }
 
+    /// Like [`Self::minimum`], without some cursors.
+    #[must_use]
+    pub fn minimum_without(&self, is_left_out: impl Fn(CursorId) -> bool) -> Option<Position> {
+        self.protected.iter().find(|(_, cursor)| !is_left_out(*cursor)).map(|(floor, _)| *floor)
+    }
+
     fn update(&mut self, cursor: CursorId, change: impl FnOnce(&mut Floors)) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             self.protected.remove(&(floors.protected(), cursor));

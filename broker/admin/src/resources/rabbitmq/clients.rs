@@ -6,12 +6,15 @@ use super::route;
 use crate::api::ApiError;
 use crate::every_broker::{self, LOCAL};
 use crate::extract::Extract as _;
+use crate::forward::{self, Call};
 use crate::request::Request;
 use crate::request::typed;
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
+use axum::http::Method;
 use geminga_broker_amqp::{self as amqp, Management};
+use geminga_common::names::percent_encode;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -23,7 +26,9 @@ pub(super) fn routes() -> Vec<Route> {
         route(GET, "{list:consumers}/{vhost}", "List the consumers of a virtual host", list),
         route(GET, "{list:connections|channels}/{name}", "Get a connection or a channel", list),
         route(GET, "{list:connections}/username/{user}", "List the connections of a user", list),
+        route(GET, "connections/{connection}/{list:channels}", "List the channels of a connection", list),
         route(DELETE, "connections/{name}", "Close a connection", close),
+        route(DELETE, "connections/username/{user}", "Close the connections of a user", close_of_user),
     ]
 }
 
@@ -64,6 +69,10 @@ async fn list(rest: &Rest, req: &Request, _: &()) -> Answer {
     }
     let host = if req.has_param("vhost") { Some(Management::extract(rest, req).await?) } else { None };
     let Clients { connections, channels, consumers } = Clients::of_cluster(rest).await?;
+    let connection = req.has_param("connection").then(|| name(req, "connection")).transpose()?;
+    if connection.as_ref().is_some_and(|name| connections.iter().all(|it| it["name"] != *name)) {
+        return Err(not_found());
+    }
     let mut all = match req.param("list") {
         "connections" => connections,
         "channels" => channels,
@@ -72,6 +81,7 @@ async fn list(rest: &Rest, req: &Request, _: &()) -> Answer {
     all.retain(|it| {
         host.as_ref().is_none_or(|host| it["vhost"] == host.name() || it["queue"]["vhost"] == host.name())
     });
+    all.retain(|it| connection.as_ref().is_none_or(|name| it["connection_details"]["name"] == *name));
     if req.has_param("user") {
         let user = name(req, "user")?;
         all.retain(|it| it["user"] == user);
@@ -97,10 +107,35 @@ async fn close(rest: &Rest, req: &Request, _: &()) -> RestResult {
             ..RestError::new(axum::http::StatusCode::TEMPORARY_REDIRECT, "another broker has the connection")
         });
     }
-    let reason =
-        req.headers.get("x-reason").and_then(|it| it.to_str().ok()).unwrap_or("Closed via management plugin");
-    amqp::Connections(&rest.amqp)
-        .close(&rest.session, broker, &name, reason)
-        .then_some(NoContent)
-        .ok_or_else(not_found)
+    let is_closed = amqp::Connections(&rest.amqp).close(&rest.session, broker, &name, reason(req));
+    is_closed.then_some(NoContent).ok_or_else(not_found)
+}
+
+fn reason(req: &Request) -> &str {
+    req.headers.get("x-reason").and_then(|it| it.to_str().ok()).unwrap_or("Closed via management plugin")
+}
+
+async fn close_of_user(rest: &Rest, req: &Request, _: &()) -> RestResult {
+    let user = name(req, "user")?;
+    let connections = Clients::of_cluster(rest).await?.connections;
+    let members = rest.backend.0.cluster().live_members().await?;
+    for connection in connections.iter().filter(|it| it["user"] == user) {
+        let name = connection["name"].as_str().unwrap_or_default();
+        if connection["node"] == node(rest) {
+            let _may_have_ended =
+                amqp::Connections(&rest.amqp).close(&rest.session, node(rest), name, reason(req));
+        } else if let Some(member) = members.iter().find(|it| connection["node"] == it.id) {
+            let call = Call::new(Method::DELETE, format!("/api/connections/{}", percent_encode(name)), None);
+            let answer = rest.forwarder.send(member, &rest.session, &call).await?;
+            if !matches!(answer.status().as_u16(), 204 | 404) {
+                return Err(ApiError::Unavailable(format!(
+                    "broker {}: {}",
+                    member.id,
+                    forward::reason(&answer)
+                ))
+                .into());
+            }
+        }
+    }
+    Ok(NoContent)
 }

@@ -3,7 +3,7 @@
 use super::extract::{Hosts, OwnTenant, check_admin, is_admin, name, namespace, object};
 use super::overview::RABBITMQ_VERSION;
 use super::replies::Answer;
-use super::{permissions, route, users, virtual_hosts};
+use super::{absent, permissions, route, users, virtual_hosts};
 use crate::api::ApiError;
 use crate::extract::Extract as _;
 use crate::request::Request;
@@ -74,7 +74,11 @@ async fn export(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> An
             it["source"] != "" && (it["destination_type"] == "exchange" || names.contains(&it["destination"]))
         });
         add("policies", amqp::Policies(host).list().await?, &[]);
-        add("queues", queues, &["type", "exclusive", "policy", "effective_policy_definition"]);
+        add(
+            "queues",
+            queues,
+            &["type", "exclusive", "policy", "effective_policy_definition", "delivery_limit"],
+        );
         add("exchanges", exchanges, &["policy"]);
         add("bindings", bindings, &["properties_key"]);
         if !is_single {
@@ -101,9 +105,9 @@ async fn apply(
     };
     let virtual_host = match (section, only) {
         ("global_parameters", _) if OF_THE_SOURCE.contains(&text("name")?) => return Ok(()),
-        ("topic_permissions" | "parameters" | "global_parameters" | "limits", _) => {
-            return Err(RestError::bad_request("this feature does not exist"));
-        }
+        ("topic_permissions", _) => return Err(RestError::bad_request(absent::TOPIC_PERMISSIONS)),
+        ("parameters" | "global_parameters", _) => return Err(RestError::bad_request(absent::PARAMETERS)),
+        ("limits", _) => return Err(RestError::bad_request(absent::LIMITS)),
         ("users" | "vhosts" | "permissions", Some(_)) => {
             return Err(RestError::bad_request("it is not part of one virtual host"));
         }
@@ -144,8 +148,9 @@ async fn import(
     let body = req.body().to_vec();
     let parsed = rest.forwarder.core.tenant_pool().run(tenant, move || parse(&body)).await;
     let given = parsed.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))??;
-    let mut skipped = Vec::new();
-    let mut count = 0;
+    let describe = |section| json!({ "section": section, "vhost": null, "name": null, "reason": "the section is unknown" });
+    let mut skipped: Vec<_> = unknown_sections(&given).take(LISTED_MAX).map(describe).collect();
+    let mut count = unknown_sections(&given).count();
     for section in SECTIONS {
         let items = given[section].as_array().map(Vec::as_slice).unwrap_or_default();
         let concurrency =
@@ -173,9 +178,25 @@ async fn import(
     Ok(Either::Right(Json(json!({ "error": "bad_request", "reason": reason, "not_applied": skipped }))))
 }
 
-/// Refuses a file whose sections are not lists of objects, before anything is applied.
+/// An export describes its source in other fields, such as `rabbit_version` and `metadata`, none of which is a list.
+fn unknown_sections(given: &Value) -> impl Iterator<Item = &str> {
+    let lists = given
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, it)| it.as_array().is_some_and(|it| !it.is_empty()));
+    lists.map(|(name, _)| name.as_str()).filter(|name| !SECTIONS.contains(name))
+}
+
+/// Refuses a file without sections, or whose sections are not lists of objects, before anything is applied.
 fn parse(body: &[u8]) -> RestResult<Value> {
     let given = object(body)?;
+    if SECTIONS.iter().all(|section| given[section].is_null()) && unknown_sections(&given).next().is_none() {
+        return Err(RestError::bad_request(format!(
+            "the file has none of the sections {}",
+            SECTIONS.join(", ")
+        )));
+    }
     let is_valid = |section: &Value| {
         section.is_null() || section.as_array().is_some_and(|items| items.iter().all(Value::is_object))
     };

@@ -102,7 +102,10 @@ async fn bindings(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
         return replies::list(rest, req, all).await;
     }
     let key = name(req, "key")?;
-    all.into_iter().find(|it| it["properties_key"] == key).map(Json).ok_or_else(not_found)
+    let is_decoded =
+        |it: &&Value| it["properties_key"].as_str().is_some_and(|own| amqp::is_decoded_key(own, &key));
+    let found = all.iter().find(|it| it["properties_key"] == key).or_else(|| all.iter().find(is_decoded));
+    found.cloned().map(Json).ok_or_else(not_found)
 }
 
 async fn bind(_: &Rest, req: &Request, host: &Management) -> RestResult<Stored> {

@@ -24,9 +24,13 @@ pub(super) fn body(req: &Request) -> RestResult<Value> {
 }
 
 pub(super) fn object(body: &[u8]) -> RestResult<Value> {
+    let invalid = |cause: String| RestError::bad_request(format!("the body must be a JSON object{cause}"));
+    if body.is_empty() {
+        return Ok(json!({}));
+    }
     let parsed =
-        if body.is_empty() { Some(json!({})) } else { serde_json::from_slice(json_size::check(body)?).ok() };
-    parsed.filter(Value::is_object).ok_or_else(|| RestError::bad_request("the body must be a JSON object"))
+        serde_json::from_slice(&json_size::check(body)?).map_err(|error| invalid(format!(": {error}")))?;
+    Some(parsed).filter(Value::is_object).ok_or_else(|| invalid(String::new()))
 }
 
 /// A list of words, which tools send as an array or separated by commas.

@@ -8,7 +8,9 @@
 //! | `virtual_hosts`, `users`, `permissions` | namespaces, the tenant's users, and their ACLs |
 //! | `clients`, `overview` | connections, channels and consumers; totals and health checks |
 //! | `definitions` | export and import |
+//! | `absent` | the features that do not exist |
 
+mod absent;
 mod clients;
 mod definitions;
 mod exchanges;
@@ -51,6 +53,7 @@ pub(crate) fn routes() -> Vec<Route> {
         policies::routes(),
         clients::routes(),
         definitions::routes(),
+        absent::routes(),
     ];
     groups.into_iter().flatten().collect()
 }

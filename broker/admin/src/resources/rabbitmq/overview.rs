@@ -5,8 +5,8 @@ use super::extract::{Hosts, check_admin, is_admin, name};
 use super::replies::{self, Answer};
 use super::{queues, route};
 use crate::request::Request;
-use crate::response::{Either, Json, NoContent, RestResult};
-use crate::route::{DELETE, GET, Route};
+use crate::response::{Either, Json, RestResult};
+use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_amqp::{self as amqp, Management};
 use geminga_broker_auth::{Permission, Resource, user_of_role};
@@ -17,7 +17,8 @@ pub(super) const RABBITMQ_VERSION: &str = "4.2.0";
 const CHECKS: &str =
     "alarms|local-alarms|virtual-hosts|is-in-service|ready-to-serve-clients|node-is-quorum-critical";
 
-const ABSENT: &str = "parameters|operator-policies|vhost-limits|user-limits|topic-permissions";
+/// The feature flags that clients ask for. All are on.
+const FEATURE_FLAGS: [&str; 2] = ["quorum_queue", "stream_queue"];
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -38,16 +39,8 @@ pub(super) fn routes() -> Vec<Route> {
             "Check an AMQP port",
             listener,
         ),
-        route(GET, &format!("{{feature:{ABSENT}|global-parameters|feature-flags}}"), "List none", none),
-        route(GET, &format!("{{feature:{ABSENT}}}/{{scope}}"), "List none", none),
-        route(GET, "{feature:parameters}/{scope}/{vhost}", "List none", none),
-        route(GET, "{feature:users|vhosts}/{scope}/topic-permissions", "List none", none),
-        route(
-            DELETE,
-            "{feature:vhost-limits|user-limits}/{scope}/{limit}",
-            "Clear a limit, of which there are none",
-            clear,
-        ),
+        route(GET, "nodes/{name}", "Get a broker", nodes),
+        route(GET, "feature-flags", "List the feature flags", feature_flags),
     ]
 }
 
@@ -93,6 +86,7 @@ async fn overview(rest: &Rest, _: &Request, Hosts(hosts): &Hosts) -> Answer {
         "product_name": "Geminga", "product_version": env!("CARGO_PKG_VERSION"),
         "rabbitmq_version": RABBITMQ_VERSION, "management_version": RABBITMQ_VERSION,
         "cluster_name": rest.forwarder.core.config().cluster, "node": node(rest), "rates_mode": "basic",
+        "disable_stats": false, "enable_queue_totals": false,
         "exchange_types": types, "listeners": listeners(rest), "contexts": [],
         "queue_totals": totals, "message_stats": flows,
         "object_totals": {
@@ -119,12 +113,18 @@ async fn nodes(rest: &Rest, req: &Request, _: &()) -> Answer {
         rest.session.allows(Permission::SuperUser, &Resource::Cluster),
     );
     members.retain(|it| sees_all || it.id == node(rest));
-    replies::list(
-        rest,
-        req,
-        members.iter().map(|it| json!({ "name": it.id, "type": "disc", "running": true })).collect(),
-    )
-    .await
+    let all = members.iter().map(|it| json!({ "name": it.id, "type": "disc", "running": true })).collect();
+    if req.has_param("name") {
+        replies::named(all, &name(req, "name")?)
+    } else {
+        replies::list(rest, req, all).await
+    }
+}
+
+async fn feature_flags(rest: &Rest, req: &Request, _: &()) -> Answer {
+    let describe =
+        |name| json!({ "name": name, "state": "enabled", "stability": "required", "provided_by": "rabbit" });
+    replies::list(rest, req, FEATURE_FLAGS.map(describe).into()).await
 }
 
 type Verdict = RestResult<Either<Json<Value>, Json<Value, 503>>>;
@@ -151,13 +151,4 @@ async fn listener(rest: &Rest, req: &Request, _: &()) -> Verdict {
         .iter()
         .any(|it| it["protocol"] == wanted || it["port"].as_u64() == Some(wanted.parse().unwrap_or(0)));
     Ok(verdict((!exists).then(|| "No active listener".to_owned())))
-}
-
-/// These features do not exist, so their lists are empty.
-async fn none(rest: &Rest, req: &Request, _: &()) -> Answer {
-    replies::list(rest, req, Vec::new()).await
-}
-
-async fn clear(_: &Rest, _: &Request, _: &()) -> RestResult {
-    Ok(NoContent)
 }

@@ -7,7 +7,7 @@ use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::state::Rest;
-use geminga_broker_schema::subjects::{Format, Imported, Reference, Schema, Version, serialized};
+use geminga_broker_schema::subjects::{Format, Imported, Origin, Reference, Schema, Version, serialized};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -25,7 +25,7 @@ pub(super) type Answer = RestResult<Json<Value>>;
 
 /// The body as an object. Confluent's registry accepts it with any content type.
 pub(super) fn object(req: &Request) -> RestResult<Map<String, Value>> {
-    let body = serde_json::from_slice::<Map<String, Value>>(json_size::check(req.body())?);
+    let body = serde_json::from_slice::<Map<String, Value>>(&json_size::check(req.body())?);
     let mut body =
         body.map_err(|error| RestError::bad_request(format!("the body is not a JSON object: {error}")))?;
     body.retain(|_, value| !is_empty(value));
@@ -65,19 +65,14 @@ pub(super) fn schema(rest: &Rest, req: &Request, registry: &Registry) -> RestRes
         .map_err(|it| coded(INVALID_SCHEMA, format!("Invalid schema: {it}")))?;
     body.references.iter().try_for_each(|it| registry.check(rest, &it.subject, false))?;
     let positive = |number: Option<i32>| number.filter(|it| *it > 0).map(|it| it as u32);
-    let schema = Schema {
-        format: body.schema_type,
-        text: body.schema,
-        references: body.references,
-        guid: String::new(),
-    };
-    Ok((schema, Imported { id: positive(body.id), number: positive(body.version), is_copy: false }))
+    let imported = Imported { id: positive(body.id), number: positive(body.version), origin: Origin::Client };
+    Ok((Schema::new(body.schema_type, body.schema, body.references), imported))
 }
 
 /// The schema with this id, in the format that the query asks for.
 pub(super) async fn describe(req: &Request, registry: &Registry, id: u32) -> RestResult<Value> {
     let schema = registry.subjects.schema(id).await?;
-    let mut body = json!({ "guid": schema.guid });
+    let mut body = json!({ "guid": schema.source_guid.as_ref().unwrap_or(&schema.guid) });
     if schema.format != Format::Avro {
         body["schemaType"] = json!(schema.format);
     }

@@ -1,12 +1,15 @@
 //! `geminga admin acls`.
 
+use crate::client::Client;
+use crate::error::coded;
 use crate::output::{Column, items, table};
 use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, some_of, text};
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::ArgGroup;
+use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -38,7 +41,7 @@ pub enum Verb {
     /// Remove ACLs, named as they were added.
     #[command(alias = "rm")]
     Remove(Selection),
-    /// Add the rules of a Mosquitto ACL file.
+    /// Add the rules of a Mosquitto ACL file, and drop denied publishes as Mosquitto does.
     ImportMosquitto(Import),
 }
 
@@ -59,11 +62,14 @@ impl Import {
     async fn run(&self, Session { client, out }: &Session) -> Result<()> {
         let Self { namespace, file, pattern_role } = self;
         let tenant = namespace.tenant();
-        let text =
-            std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let lines = super::mosquitto::read_lines(file)?;
         let all_users = format!("user:{tenant}/*");
         let roles: Vec<_> = pattern_role.iter().chain([&all_users]).map(String::as_str).collect();
-        let mut rules = super::mosquitto::parse(&text, &roles)?;
+        let mut rules = super::mosquitto::parse(&lines, &roles)?;
+        if rules.acls.is_empty() {
+            let text = format!("{} has no rule to import.{}", file.display(), rules.skipped.concat());
+            return Err(coded(Code::BAD_REQUEST, text));
+        }
         let mut left_out = String::new();
         if rules.has_patterns && !roles.contains(&"*") {
             let listed = client.get::<Value>(&Resource::tenant(tenant).at("users")).await;
@@ -85,8 +91,30 @@ impl Import {
         }
         client.write(Method::POST, &Resource::namespace(namespace).at("acls"), &rules.acls).await?;
         let count = plural(rules.acls.len() as u64, "ACL");
-        out.done(format_args!("Added {count} to namespace {namespace}.{}{left_out}", rules.skipped.concat()))
+        let denials = drop_denied_publishes(client, namespace).await?;
+        out.done(format_args!(
+            "Added {count} to namespace {namespace}.{}{left_out} {denials}",
+            rules.skipped.concat()
+        ))
     }
+}
+
+/// Turns Mosquitto's handling of denied publishes on, unless it was turned off. Returns a sentence about the result.
+async fn drop_denied_publishes(client: &Client, namespace: &NamespaceName) -> Result<String> {
+    const PROPERTY: &str = "mqtt.drop-denied-publishes";
+    const EFFECT: &str = "a denied publish of a version 3 client is acknowledged and dropped";
+    let properties = Resource::namespace(namespace).at("properties");
+    // A role that may only change ACLs cannot read or set properties.
+    let Some(current) = unless(StatusCode::FORBIDDEN, client.get::<Value>(&properties).await)? else {
+        return Ok(format!("Let a tenant admin set the property {PROPERTY} to true, so that {EFFECT}."));
+    };
+    if current[PROPERTY].as_str().is_some_and(|value| value != "true") {
+        return Ok(format!(
+            "The property {PROPERTY} stays off, so a denied publish disconnects a version 3 client."
+        ));
+    }
+    client.write(Method::PUT, &properties, &json!({ PROPERTY: "true" })).await?;
+    Ok(format!("Turned on the property {PROPERTY}: as in Mosquitto, {EFFECT}."))
 }
 
 #[derive(clap::Args, Clone, Debug)]

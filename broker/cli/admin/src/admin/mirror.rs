@@ -2,14 +2,20 @@
 
 use super::scope::Namespace;
 use super::users::read_secret;
-use crate::output::{Column, escape, table};
+use crate::error::coded;
+use crate::input;
+use crate::output::{Column, escape, items, table};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, text};
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use geminga_common::error::Code;
+use geminga_common::text::to_utf8;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+
+const PEM_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct Source {
@@ -45,7 +51,7 @@ pub struct Source {
     /// File whose first line is that user's password, or `-` for standard input.
     #[arg(long, value_name = "FILE", requires = "source_user")]
     source_password_file: Option<PathBuf>,
-    /// URL of the source's Schema Registry.
+    /// URL of the source's Schema Registry. End it with `/contexts/.NAME` to copy that context.
     #[arg(long, value_name = "URL")]
     registry: Option<String>,
     /// User name for the registry.
@@ -57,13 +63,13 @@ pub struct Source {
 }
 
 impl Source {
-    fn body(&self) -> Result<Value> {
-        let pem = |path: &Option<PathBuf>| {
-            let read = |path: &PathBuf| {
-                std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
-            };
-            path.as_ref().map(read).transpose()
+    fn body<'a>(&'a self) -> Result<Value> {
+        let read = |path| {
+            input::read(path, PEM_BYTES_MAX, |bytes| {
+                Ok(String::from_utf8_lossy(&to_utf8(bytes)?).into_owned())
+            })
         };
+        let pem = |path: &'a Option<PathBuf>| path.as_deref().map(read).transpose();
         let secret = |path: &Option<PathBuf>| path.as_deref().map(read_secret).transpose();
         let uses_tls = self.source_tls || self.source_ca_file.is_some() || self.source_cert_file.is_some();
         let tls = json!({ "ca": pem(&self.source_ca_file)?, "certificate": pem(&self.source_cert_file)?, "key": pem(&self.source_key_file)? });
@@ -84,9 +90,11 @@ impl Source {
 pub enum Verb {
     /// Start to copy topics, configs, group offsets and schemas, or replace the settings of the mirror.
     Start(Box<Source>),
-    /// Show the topics with their state and lag.
+    /// Show the topics with their state and lag. The exit status is not 0 if a topic, group or subject fails.
     Status(Namespace),
     /// Wait until topics have caught up, and let them take producers. Stop their producers and consumers first.
+    ///
+    /// The exit status is not 0 if anything was left behind. The other topics are promoted even then.
     Promote {
         #[command(flatten)]
         namespace: Namespace,
@@ -100,6 +108,31 @@ pub enum Verb {
     Stop(Namespace),
 }
 
+fn render(status: &Value) -> String {
+    let columns: &[Column] = &[
+        ("TOPIC", "name", text),
+        ("STATE", "state", text),
+        ("LAG", "lag", text),
+        ("REASON", "reason", text),
+    ];
+    let mut lines = Vec::new();
+    if let Some(schemas) = status["schemas"].as_object() {
+        lines.push(format!(
+            "Subjects: {}, of which {} are still to be compared.",
+            schemas["subjects"], schemas["pending"]
+        ));
+    }
+    for (list, verdict) in [("failures", "Cannot copy"), ("skipped", "Skipped")] {
+        let line =
+            |it: &Value| format!("{verdict} {} {}: {}", text(&it["kind"]), it["name"], text(&it["reason"]));
+        lines.extend(items(&status[list]).iter().map(line));
+    }
+    lines.extend(status["error"].as_str().map(str::to_owned));
+    lines
+        .iter()
+        .fold(table(items(&status["topics"]), columns), |all, line| format!("{all}\n{}", escape(line)))
+}
+
 impl Verb {
     pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         let mirror = |it: &Namespace| Resource::namespace(&it.namespace).at("mirror");
@@ -110,17 +143,18 @@ impl Verb {
             }
             Self::Status(namespace) => {
                 let status: Value = client.get(&mirror(&namespace)).await?;
-                let columns: &[Column] = &[
-                    ("TOPIC", "name", text),
-                    ("STATE", "state", text),
-                    ("LAG", "lag", text),
-                    ("REASON", "reason", text),
-                ];
-                let error =
-                    status["error"].as_str().map(|it| format!("\n{}", escape(it))).unwrap_or_default();
-                out.show(&status, || {
-                    table(status["topics"].as_array().map_or(&[], Vec::as_slice), columns) + &error
-                })
+                out.show(&status, || render(&status))?;
+                let topics = items(&status["topics"]).iter().filter(|it| !it["reason"].is_null());
+                match topics.count()
+                    + items(&status["failures"]).len()
+                    + usize::from(!status["error"].is_null())
+                {
+                    0 => Ok(()),
+                    count => Err(coded(
+                        Code::MIRROR_INCOMPLETE,
+                        format!("the mirror has {}", plural(count as u64, "failure")),
+                    )),
+                }
             }
             Self::Promote { namespace, topics, force } => {
                 let (resource, body) =

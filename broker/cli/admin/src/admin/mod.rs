@@ -16,6 +16,7 @@ pub(crate) mod history;
 pub(crate) mod inventory;
 pub(crate) mod mirror;
 mod mosquitto;
+mod mosquitto_users;
 pub(crate) mod namespaces;
 pub(crate) mod offload;
 pub(crate) mod policies;

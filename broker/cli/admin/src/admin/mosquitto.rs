@@ -1,8 +1,26 @@
 //! Parses Mosquitto's ACL file.
 
-use anyhow::{Result, bail};
+use crate::error::coded;
+use crate::input;
+use anyhow::{Result, bail, ensure};
+use geminga_common::error::Code;
+use geminga_common::names::is_topic_filter;
+use geminga_common::text;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::path::Path;
+
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// The numbered lines of one of Mosquitto's files. Fails if it has only comments.
+pub(super) fn read_lines(file: &Path) -> Result<Vec<(usize, String)>> {
+    let lines = input::read(file, FILE_BYTES_MAX, text::lines)?;
+    ensure!(
+        !lines.is_empty(),
+        coded(Code::BAD_REQUEST, format_args!("{} has nothing to import", file.display()))
+    );
+    Ok(lines)
+}
 
 /// The contents of an ACL file.
 #[derive(Default)]
@@ -17,14 +35,12 @@ pub(super) struct Rules<'a> {
 }
 
 /// A pattern that allows something becomes an ACL for each of `pattern_roles`. One that denies applies to every role.
-pub(super) fn parse<'a>(text: &'a str, pattern_roles: &[&str]) -> Result<Rules<'a>> {
+pub(super) fn parse<'a>(lines: &'a [(usize, String)], pattern_roles: &[&str]) -> Result<Rules<'a>> {
     let mut rules = Rules::default();
     let mut user = None;
-    for (number, line) in
-        (1..).zip(text.lines().map(str::trim)).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
-    {
+    for (number, line) in lines {
         let (keyword, rest) =
-            line.split_once(' ').map_or((line, ""), |(keyword, rest)| (keyword, rest.trim_start()));
+            line.split_once(' ').map_or((line.as_str(), ""), |(keyword, rest)| (keyword, rest.trim_start()));
         let (access, filter) =
             rest.split_once(' ').map_or(("readwrite", rest), |(access, it)| (access, it.trim_start()));
         let deny = access == "deny";
@@ -60,6 +76,10 @@ pub(super) fn parse<'a>(text: &'a str, pattern_roles: &[&str]) -> Result<Rules<'
             "readwrite" | "deny" => "all",
             _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
         };
+        ensure!(
+            !filter.is_empty() && is_topic_filter(filter),
+            "line {number}: {filter:?} is not a topic filter. `+` must be a whole level, and `#` the last one"
+        );
         rules.acls.extend(roles.iter().map(|role| {
             json!({ "resource": "mqtt-topic", "name": filter, "role": role, "operation": operation, "deny": deny })
         }));
@@ -75,7 +95,8 @@ mod tests {
     #[test]
     fn a_rule_belongs_to_the_latest_user_and_a_pattern_to_the_given_roles() {
         let text = "topic a\n # note\nuser j doe\ntopic read a b/#\ntopic c\npattern deny %c\npattern %u\n";
-        let Rules { acls, skipped, .. } = parse(text, &["x", "y"]).unwrap();
+        let lines = text::lines(text.as_bytes()).unwrap();
+        let Rules { acls, skipped, .. } = parse(&lines, &["x", "y"]).unwrap();
         let fields = |it: &Value| {
             format!("{} {} {} {}", it["role"], it["operation"], it["name"], it["deny"]).replace('"', "")
         };
@@ -101,7 +122,9 @@ mod tests {
         for _ in 0..5000 {
             let text: String = (0..8).map(|_| words[rng.below(words.len() as u64) as usize]).collect();
             assert!(
-                parse(&text, &["x"]).err().is_none_or(|error| error.to_string().starts_with("line ")),
+                parse(&text::lines(text.as_bytes()).unwrap(), &["x"])
+                    .err()
+                    .is_none_or(|error| error.to_string().starts_with("line ")),
                 "{text:?}"
             );
         }

@@ -3,17 +3,16 @@
 use super::scope::Topic;
 use crate::confirm::{Consent, Loss};
 use crate::error::coded;
-use crate::input::{open, strip_bom};
+use crate::input;
 use crate::output::{Column, escape};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{text, time};
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::io::Read as _;
 use std::path::PathBuf;
 
 /// The size limit of a request body.
@@ -119,16 +118,9 @@ impl Verb {
 
 /// Reads a definition. Without a file, it is empty.
 pub(super) fn read_definition(file: Option<&PathBuf>) -> Result<String> {
-    let mut bytes = Vec::new();
-    if let Some(path) = file {
-        let read = open(Some(path))?.0.take(DEFINITION_BYTES_MAX + 1).read_to_end(&mut bytes);
-        read.with_context(|| format!("{}: reading {}", Code::BAD_REQUEST, path.display()))?;
-    }
-    let is_small = bytes.len() as u64 <= DEFINITION_BYTES_MAX;
-    let definition = str::from_utf8(strip_bom(&bytes)).ok().filter(|_| is_small);
-    definition
-        .map(str::to_owned)
-        .ok_or_else(|| coded(Code::INVALID_SCHEMA, "the definition must be UTF-8 text of at most 4 MiB"))
+    file.map_or(Ok(String::new()), |path| {
+        input::read(path, DEFINITION_BYTES_MAX, geminga_common::text::decode)
+    })
 }
 
 impl Definition {

@@ -62,9 +62,9 @@ pub struct Definition {
     subject: Subject,
     /// The file with the definition; `-` for standard input.
     file: PathBuf,
-    /// The format of the definition.
-    #[arg(long = "type", value_name = "TYPE", default_value = "avro", value_parser = ["avro", "protobuf", "json"])]
-    kind: String,
+    /// The format of the definition. Default: `protobuf` for a file named `*.proto`, and else `avro`.
+    #[arg(long = "type", value_name = "TYPE", value_parser = ["avro", "protobuf", "json"])]
+    kind: Option<String>,
 }
 
 impl Subject {
@@ -75,8 +75,13 @@ impl Subject {
 
 impl Definition {
     async fn post(&self, session: &Session, resource: &Resource) -> Result<Value> {
-        let body =
-            json!({ "schemaType": self.kind.to_uppercase(), "schema": read_definition(Some(&self.file))? });
+        let name = self.file.to_string_lossy().to_lowercase();
+        let kind = match self.kind.as_deref() {
+            Some(kind) => kind,
+            None if name.ends_with(".proto") => "protobuf",
+            None => "avro",
+        };
+        let body = json!({ "schemaType": kind.to_uppercase(), "schema": read_definition(Some(&self.file))? });
         session.client.exchange(Method::POST, resource, &body).await
     }
 }

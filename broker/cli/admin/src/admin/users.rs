@@ -1,5 +1,6 @@
 //! `geminga admin users` and `geminga admin tokens`.
 
+use super::mosquitto_users;
 use super::tenants::Tenant;
 use crate::input;
 use crate::output::{Column, items, named_items, table};
@@ -59,6 +60,13 @@ pub enum Verb {
     /// Delete a user, and end its connections. Its grants and ACLs stay, but not its role as an administrator.
     #[command(alias = "rm")]
     Delete(User),
+    /// Create the users of a Mosquitto password file, with their passwords. Existing users stay as they are.
+    ImportMosquitto {
+        #[command(flatten)]
+        tenant: Tenant,
+        /// The file that Mosquitto's `password_file` names.
+        file: PathBuf,
+    },
     /// Add or replace an access key, with which RocketMQ clients sign their requests.
     SetAccessKey {
         #[command(flatten)]
@@ -73,14 +81,20 @@ pub enum Verb {
 
 /// Reads the first line of a file. Secrets are not arguments, which other users of the machine can see.
 pub(super) fn read_secret(path: &Path) -> Result<String> {
-    let mut line = String::new();
-    let read = BufReader::new(input::open(Some(path))?.0.take(SECRET_BYTES_MAX)).read_line(&mut line);
-    read.with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+    let failed = || format!("cannot read {}", path.display());
+    // A terminal does not end its input after the line.
+    let mut reader = BufReader::new(input::open(Some(path))?.0.take(SECRET_BYTES_MAX));
+    let mut line = Vec::new();
+    reader.read_until(b'\n', &mut line).with_context(failed)?;
+    if line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff]) {
+        reader.read_to_end(&mut line).with_context(failed)?;
+    }
+    geminga_common::text::first_line(&line).with_context(failed)
 }
 
 impl Verb {
-    pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+    pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
         let (method, User { tenant: Tenant { tenant }, name }, password_file, outcome) = match self {
             Self::List(Tenant { tenant }) => {
                 let columns: &[Column] = &[
@@ -91,6 +105,9 @@ impl Verb {
                     ("ACCESS KEYS", "accessKeys", text),
                 ];
                 return out.list(&client.get(&Resource::tenant(&tenant).at("users")).await?, columns);
+            }
+            Self::ImportMosquitto { tenant, file } => {
+                return mosquitto_users::import(session, &tenant.tenant, &file).await;
             }
             Self::SetAccessKey { access_key: id, secret_file } => {
                 client

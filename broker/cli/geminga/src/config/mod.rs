@@ -75,13 +75,13 @@ fn read_file(path: &Path) -> anyhow::Result<String> {
         let text = format!("configuration file {} cannot be read: {error}; correct --config", path.display());
         failure::coded(Code::CONFIG_UNREADABLE, text)
     };
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let file = std::fs::File::open(path).map_err(refused)?;
-    let bytes = file.take(CONFIG_MAX + 1).read_to_string(&mut text).map_err(refused)?;
-    if bytes as u64 > CONFIG_MAX {
+    file.take(CONFIG_MAX + 1).read_to_end(&mut bytes).map_err(refused)?;
+    if bytes.len() as u64 > CONFIG_MAX {
         return Err(refused(std::io::Error::other(format!("it is longer than {CONFIG_MAX} bytes"))));
     }
-    Ok(text)
+    geminga_common::text::decode(&bytes).map_err(|error| refused(std::io::Error::other(error)))
 }
 
 /// Maximum size of a configuration file.

@@ -22,7 +22,7 @@ pub(crate) struct Config {
     #[serde(flatten)]
     pub(crate) ports: PortSettings,
     /// Open the usual port of each protocol whose port is not set: without TLS if `plain_ports` is true, and with
-    /// TLS if there is a certificate. A port that is set to -1 stays closed.
+    /// TLS if there is a certificate. A port that is set to -1 stays closed, and so does `registry_port`.
     pub(crate) all_protocols: bool,
     /// Turn on TLS and authentication, and make `plain_ports` false by default. A CA, a certificate and a
     /// token for the super user `admin` are generated in `data_dir`, unless `tls` and `auth` name other files.

@@ -21,14 +21,14 @@ pub(crate) static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
     keys
 });
 
-/// The usual port for TLS. `None` if the plain port also serves TLS.
+/// The usual port for TLS, if there is one.
 fn usual_tls_port(protocol: Protocol) -> Option<u16> {
     match protocol {
         Protocol::Kafka => Some(9093),
         Protocol::Mqtt => Some(8883),
         Protocol::Amqp => Some(5671),
         Protocol::NsqHttp => Some(4152),
-        Protocol::Nsq | Protocol::RocketMq => None,
+        Protocol::Nsq | Protocol::RocketMq | Protocol::Registry => None,
     }
 }
 
@@ -56,6 +56,8 @@ impl Key {
     /// The port that `all_protocols` gives this key, if the server has ports of its kind.
     pub(super) fn usual_port(&self, allows_plain: bool, has_certificate: bool) -> Option<u16> {
         match self.kind {
+            // RocketMQ has the same usual port, and the HTTP port serves the registry too.
+            _ if self.protocol == Protocol::Registry => None,
             KeyKind::Port => {
                 (allows_plain || self.protocol.has_one_port()).then(|| self.protocol.spec().usual_port)
             }

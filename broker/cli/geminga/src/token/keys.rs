@@ -127,7 +127,7 @@ impl SigningKey {
         // jsonwebtoken reads RSA keys in PKCS#8 only as PEM.
         let label = "PRIVATE KEY-----";
         let wrapped = format!("-----BEGIN {label}\n{}\n-----END {label}\n", STANDARD.encode(&file.bytes));
-        Self::from_pem(wrapped.as_bytes()).or_else(|| Self::from_pem(&file.bytes)).ok_or_else(|| {
+        Self::from_pem(wrapped.as_bytes()).or_else(|| Self::from_pem(&file.utf8())).ok_or_else(|| {
             file.invalid(
                 "expected an unencrypted PKCS#8 private key: RSA of 2048 bits or more, P-256 or P-384",
             )

@@ -4,6 +4,7 @@ use super::unusable;
 use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use geminga_common::text;
 use geminga_common::watched_files::File;
 use serde_json::Value;
 use std::io::Read as _;
@@ -28,7 +29,7 @@ pub(super) fn show(file: Option<&Path>, now: u64) -> Result<String> {
         Some(path) => token = File::read(path).map_err(unusable)?.bytes,
         None => drop(std::io::stdin().take(INPUT_MAX).read_to_end(&mut token)?),
     }
-    describe(&token, now).ok_or_else(|| {
+    describe(&text::to_utf8(&token).map_err(unusable)?, now).ok_or_else(|| {
         unusable("the input is not a JSON Web Token, which has three base64url parts separated by dots")
     })
 }

@@ -131,7 +131,7 @@ impl Assembler {
     async fn search_back(
         &self,
         (known, chunk): (&ReadEntry, ChunkRef),
-        mut visit: impl FnMut(u32, &Bytes) -> bool,
+        mut visit: impl FnMut(u32, &ReadEntry) -> bool,
     ) -> Result<Option<Position>, TopicError> {
         let first = self.topic.ask(|topic, reply| reply.send(Ok(bounds::known(topic).first))).await?;
         let (mut end, mut step) = (known.indexes().start, u64::from(chunk.chunk_id).clamp(1, 1024));
@@ -145,7 +145,7 @@ impl Assembler {
                 if other.uuid_hash == chunk.uuid_hash && other.chunk_id < chunk.chunk_id {
                     missing -= u32::from(seen.insert(other.chunk_id));
                     start = Some(read.position).filter(|_| other.chunk_id == 0).or(start);
-                    let goes_on = visit(other.chunk_id, &read.entry.payload);
+                    let goes_on = visit(other.chunk_id, read);
                     is_over |= !goes_on;
                     return goes_on;
                 }
@@ -165,7 +165,8 @@ impl Assembler {
             let _memory = self.context.joins.acquire().await;
             let mut bytes = last.entry.payload.len();
             let mut parts = BTreeMap::from([(chunk.chunk_id, last.entry.payload.clone())]);
-            let found = self.search_back((last, chunk), |id, payload| {
+            let found = self.search_back((last, chunk), |id, read| {
+                let payload = &read.entry.payload;
                 // A slice would keep the whole read allocated.
                 bytes += payload.len();
                 bytes -= parts.insert(id, Bytes::copy_from_slice(payload)).map_or(0, |old| old.len());
@@ -182,6 +183,21 @@ impl Assembler {
             };
             Ok(Err(Opaque::Malformed(reason.to_owned())))
         })
+    }
+
+    /// The positions of the chunks that precede an entry in its message, as far as they are stored.
+    pub(in crate::topic) async fn earlier_chunks(
+        &self,
+        last: &ReadEntry,
+    ) -> Result<Vec<Position>, TopicError> {
+        let Some((chunk, _)) = self.chunk_of(last) else { return Ok(Vec::new()) };
+        let mut positions = BTreeMap::new();
+        let found = self.search_back((last, chunk), |id, read| {
+            positions.insert(id, read.position);
+            true
+        });
+        found.await?;
+        Ok(positions.into_values().collect())
     }
 
     /// The first chunk of the oldest message that starts before an index and continues shortly after it.

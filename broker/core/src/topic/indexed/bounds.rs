@@ -35,8 +35,8 @@ impl Readers {
 /// The bounds without a read. `stable` is a lower limit while a transaction is open.
 pub(in crate::topic) fn known(topic: &mut TopicState) -> Bounds {
     let stored = topic.log.ledgers().map_or(0..0, |ledgers| ledgers.stored_indexes());
-    let truncated =
-        topic.batches.as_ref().map_or(0, |index| index.truncated.0).max(topic.start.index).min(stored.end);
+    let truncated = topic.batches.as_ref().map_or(0, |index| index.truncated.0);
+    let truncated = truncated.max(topic.start.index).max(topic.policies.promoted_from).min(stored.end);
     let first = if topic.compacted.is_some() { truncated } else { stored.start.max(truncated) };
     Bounds {
         first,

@@ -78,7 +78,7 @@ fn limit(topic: &TopicState, subs: &Subscriptions) -> Position {
 
 /// The first entry that not even a truncation may hide.
 fn first_needed(topic: &TopicState, subs: &Subscriptions) -> Position {
-    let holds = [subs.trim_floor(), topic.batches.as_ref().and_then(|index| index.pinned)];
+    let holds = [subs.trim_floor(topic), topic.batches.as_ref().and_then(|index| index.pinned)];
     holds.into_iter().flatten().fold(topic.stable_end(), Position::min)
 }
 
@@ -153,7 +153,7 @@ impl StartMover {
         let Some(&(to, _)) = self.truncations.last().filter(|_| !self.is_working) else { return };
         if to.log <= first_needed(topic, subs) && to.view > topic.start.view {
             self.store(LogStart { log: to.log.max(topic.start.log), ..to }, topic, subs, resume.clone());
-        } else if subs.is_writing() && subs.trim_floor().is_some_and(|floor| floor < to.log) {
+        } else if subs.is_writing() && subs.trim_floor(topic).is_some_and(|floor| floor < to.log) {
             return;
         }
         topic.start_requests.extend(self.truncations.drain(..).map(|(_, reply)| reply));

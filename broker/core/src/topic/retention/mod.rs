@@ -130,6 +130,7 @@ impl Retention {
         }
         self.check_adoption(topic);
         self.start.run(topic, subs, &self.resume);
+        subs.follow_retention(topic);
         if let Some(below) = self.expiry_found.take() {
             let expired = below.map_or(0, |below| expire_all(subs, topic, below));
             self.planner.expired(expired > 0, topic.wall_ms());
@@ -239,7 +240,7 @@ impl Retention {
         let first_open = topic.transactions.as_ref().and_then(|buffer| buffer.first_open());
         let holds =
             [topic.deduplication_hold, first_open, topic.batches.as_ref().map(|index| index.trim_floor())];
-        let floor = holds.into_iter().flatten().chain(subs.trim_floor()).min();
+        let floor = holds.into_iter().flatten().chain(subs.trim_floor(topic)).min();
         let truncated = self
             .truncated
             .max(topic.batches.as_ref().map(|index| index.truncated.1))

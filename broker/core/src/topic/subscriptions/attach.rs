@@ -343,6 +343,7 @@ pub(super) fn delete(
                 subs.by_name.remove(&name);
             }
             subs.durable.remove(cursor);
+            subs.followers.remove(&cursor);
             topic.trim_due = true;
             reply.send(result);
             Ok(())

@@ -270,6 +270,7 @@ impl Delivery {
             Ok(entries) => dispatch.read_succeeded(&reading, &entries),
             Err(ReadError::Unconvertible(at, reason)) if dispatch.sub.work.is_some() => {
                 dispatch.offer(reading.read, &[], following(at));
+                dispatch.sub.set_aside.insert(at);
                 set_aside::record(topic, &subs.cursors, vec![(at, reason)]);
             }
             Err(error) => dispatch.read_failed(reading.read, &error),

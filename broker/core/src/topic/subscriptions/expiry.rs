@@ -13,6 +13,7 @@ use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
 use crate::topic::is_reserved;
 use crate::topic::request::REDRIVE_PROPERTY;
+use crate::topic::set_aside::UNREADABLE_SUBSCRIPTION;
 use crate::topic::state::TopicState;
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_storage::cursor::{CursorImage, CursorLog, LOST_CURSORS};
@@ -75,6 +76,7 @@ fn can_expire(name: &SubscriptionName, properties: &BTreeMap<String, String>, is
         && !is_replicated
         && !is_replicator(name.as_str())
         && name.as_str() != LOST_CURSORS
+        && *name != *UNREADABLE_SUBSCRIPTION
         && !is_reserved(name)
 }
 
@@ -160,4 +162,14 @@ fn store(sub: &mut Subscription, cursors: &CursorLog, resume: &Resume<Subscripti
             }
         });
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_subscription_that_keeps_unreadable_entries_never_expires() {
+        assert!(!can_expire(&UNREADABLE_SUBSCRIPTION, &BTreeMap::new(), false));
+    }
 }

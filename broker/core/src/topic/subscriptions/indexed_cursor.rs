@@ -2,6 +2,7 @@
 
 use super::acks;
 use super::admin::{self, not_found};
+use super::followers;
 use super::leased::LeasedTopic;
 use super::queue_cursor::is_reserved;
 use super::replication;
@@ -22,6 +23,7 @@ use geminga_broker_storage::cursor::state::bits_in_use;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -73,6 +75,8 @@ impl Drop for Presence {
 pub struct IndexedCursor {
     handle: TopicHandle,
     name: SubscriptionName,
+    /// The properties with which the subscription is created.
+    properties: BTreeMap<String, String>,
 }
 
 impl IndexedCursor {
@@ -81,7 +85,18 @@ impl IndexedCursor {
         if is_reserved(&name) || name == *UNCLAIMED_SUBSCRIPTION || name.as_str() == LOST_CURSORS {
             return Err(TopicError::NotAllowed(format!("subscription {name} is reserved")));
         }
-        Ok(Self { handle, name })
+        Ok(Self::unchecked(handle, name))
+    }
+
+    pub(super) fn unchecked(handle: TopicHandle, name: SubscriptionName) -> Self {
+        Self { handle, name, properties: BTreeMap::new() }
+    }
+
+    /// If this creates the subscription, that keeps no message beyond the topic's retention.
+    #[must_use]
+    pub fn following_retention(mut self) -> Self {
+        self.properties.insert(followers::PROPERTY.to_owned(), "true".to_owned());
+        self
     }
 
     async fn ask<T: Send + 'static>(
@@ -134,6 +149,7 @@ impl IndexedCursor {
 
     /// Returns whether the subscription is new, and starts at `at`.
     async fn create(&self, at: Position, is_automatic: bool) -> Result<bool, TopicError> {
+        let properties = self.properties.clone();
         let created = self.ask(move |subs, topic, name, reply| {
             if is_automatic && !topic.policies.auto_create_subscriptions && subs.get(&name).is_none() {
                 return reply.send(Err(not_found(&name)));
@@ -141,7 +157,7 @@ impl IndexedCursor {
             // If this cursor was among the lost ones, a later start would skip its backlog.
             let start = subs.by_name.get(LOST_CURSORS).map_or(at, |lost| lost.floor(topic));
             let done = Reply::new(move |created| reply.send(created.map(|()| start == at)));
-            admin::create(subs, topic, name, &SeekTarget::Entry(start, Vec::new()), [].into(), done);
+            admin::create(subs, topic, name, &SeekTarget::Entry(start, Vec::new()), properties, done);
         });
         match created.await {
             Err(TopicError::Conflict(_)) => Ok(false),

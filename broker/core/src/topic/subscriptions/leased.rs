@@ -3,7 +3,7 @@
 use super::admin::{self, not_found};
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use super::unclaimed::UNCLAIMED_SUBSCRIPTION;
+use super::unclaimed::{RELEASED_PROPERTY, UNCLAIMED_SUBSCRIPTION};
 use super::work::{self, WorkProtocol, WorkQueue};
 use super::{attach, delayed_admin, replication};
 use crate::error::TopicError;
@@ -72,6 +72,7 @@ impl LeasedTopic {
                 return reply.send(Ok(()));
             }
             let mut image = attach::new_cursor(topic, topic.log.end());
+            image.properties.insert(RELEASED_PROPERTY.to_owned(), "true".to_owned());
             if topic.log.clamp(topic.log.first_position()) >= topic.log.end() {
                 image.properties.insert(COMPLETE_PROPERTY.to_owned(), "true".to_owned());
             }

@@ -22,6 +22,8 @@
 //! | `expiry` | deleting subscriptions that have had no consumer for too long |
 //! | `replication` | replicators and replicated subscriptions |
 //! | `unclaimed` | the placeholder that keeps messages for the first subscription |
+//! | `holds` | ending the holds of the placeholder and of entries that cannot be decoded |
+//! | `followers` | subscriptions that keep nothing beyond the retention |
 //! | `ephemeral_hold` | keeping the backlog of work queues that have no cursor |
 //! | `seek` | moving a subscription |
 //! | `indexed_cursor` | a subscription that is created, moved and measured by message index |
@@ -46,6 +48,8 @@ mod earlier_selectors;
 mod ephemeral_hold;
 mod expiry;
 mod filtering;
+mod followers;
+pub(super) mod holds;
 pub(super) mod indexed_cursor;
 mod jms_drops;
 pub(super) mod leased;
@@ -74,6 +78,7 @@ pub(super) use delivery::Delivery;
 pub(super) use drops::drop_undelivered;
 pub(super) use expiry::Expiry;
 pub(crate) use expiry::{IDLE_SINCE, expiry_ms};
+pub(crate) use followers::follows_retention;
 pub(super) use persist::persist_all;
 pub(super) use queries::{last_message, snapshot};
 pub(super) use seek::seek;

@@ -198,6 +198,8 @@ pub(in crate::topic) struct Subscription {
     pub(super) journal: Journal,
     /// Redelivery counts that wait for a Shared or Key_Shared dispatcher.
     pub(super) saved_counts: Vec<(Position, u32)>,
+    /// The entries that its work queue has passed because it cannot decode them.
+    pub(super) set_aside: Holes,
     pub(super) throttle: Throttle,
     /// A seek or a deletion is in progress: nothing is delivered, and consumers and other seeks are refused.
     pub(super) fenced: bool,
@@ -253,6 +255,7 @@ impl Subscription {
             work: None,
             journal: Journal::default(),
             saved_counts: Vec::new(),
+            set_aside: Holes::default(),
             throttle,
             fenced: false,
             is_being_deleted: false,

@@ -3,12 +3,12 @@
 use super::announced::Announced;
 use super::ephemeral_hold::EphemeralHold;
 use super::expiry::IdleTime;
-use super::redelivery_counts;
 use super::replication::{self, Replication};
 use super::subscribe_rate::SubscribeCounts;
 use super::subscription::Subscription;
 use super::tracked_map::TrackedMap;
 use super::work::Journal;
+use super::{followers, redelivery_counts, unclaimed};
 use crate::reply::Reply;
 use crate::topic::context::Now;
 use crate::topic::continuation::Resume;
@@ -42,6 +42,9 @@ pub(in crate::topic) struct Subscriptions {
     /// The subscriptions' floors as stored in the cursor log. Trimming uses these, never the floors in
     /// memory.
     pub(super) durable: DurableFloor,
+    /// The subscriptions that may [follow the retention](super::followers), and the first entry when they last did.
+    pub(super) followers: BTreeMap<CursorId, SubscriptionName>,
+    pub(super) followed_to: Option<Position>,
     /// Space that connections have reserved for consumers since the task last woke.
     pub(super) grants: Vec<(ConsumerKey, Box<dyn WriteGrant>)>,
     pub(super) subscribe_counts: SubscribeCounts,
@@ -73,6 +76,8 @@ impl Subscriptions {
             creating: HashMap::new(),
             awaiting_readers: BTreeMap::new(),
             durable: DurableFloor::default(),
+            followers: BTreeMap::new(),
+            followed_to: None,
             grants: Vec::new(),
             subscribe_counts: SubscribeCounts::default(),
             ephemeral: EphemeralHold::load(topic, attachments),
@@ -99,6 +104,12 @@ impl Subscriptions {
         mut image: CursorImage,
     ) -> &mut Subscription {
         self.durable.add(cursor, image.acked.floor);
+        if image.properties.contains_key(followers::PROPERTY) {
+            self.followers.insert(cursor, name.clone());
+        }
+        if image.properties.contains_key(unclaimed::RELEASED_PROPERTY) {
+            topic.context.holds.watch(&topic.name);
+        }
         let mut sub = Subscription::new(topic, name, Some(cursor), image.acked);
         sub.idle = IdleTime::take_from(&mut image.properties);
         sub.replicated = replication::flag::take_from(&mut image.properties).unwrap_or(image.replicated);
@@ -167,8 +178,8 @@ impl Subscriptions {
     }
 
     /// The position below which no durable subscription needs entries, even after a crash; `None` if there is none.
-    pub(in crate::topic) fn trim_floor(&self) -> Option<Position> {
-        self.durable.minimum().into_iter().chain(self.creating.values().map(|new| new.start)).min()
+    pub(in crate::topic) fn trim_floor(&self, topic: &TopicState) -> Option<Position> {
+        self.lowest_hold(topic).into_iter().chain(self.creating.values().map(|new| new.start)).min()
     }
 
     /// The first entry that non-durable subscriptions need: work queues, and readers that wait for the last message.

@@ -9,6 +9,9 @@ use std::sync::LazyLock;
 pub static UNCLAIMED_SUBSCRIPTION: LazyLock<SubscriptionName> =
     LazyLock::new(|| SubscriptionName::parse("geminga:unclaimed").expect("a valid subscription name"));
 
+/// A placeholder with this property releases the messages that Kafka's groups have committed. Those of 0.3 lack it.
+pub(super) const RELEASED_PROPERTY: &str = "geminga.releasedByGroups";
+
 /// Whether a new durable subscription replaces the placeholder. The broker's internal subscriptions do not.
 pub(super) fn is_replaced_by(name: &SubscriptionName) -> bool {
     let is_internal = name.as_str().starts_with("__") && !QUEUE_SUBSCRIPTIONS.contains(&name.as_str());

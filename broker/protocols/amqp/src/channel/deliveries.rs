@@ -10,7 +10,8 @@ use amq_protocol::protocol::basic::{AMQPMethod, Cancel};
 use geminga_broker_queue::{Consumer, Delivery, Event, Outcome, Token};
 use geminga_common::budget::Permit;
 use geminga_common::clock::Mono;
-use std::collections::{BTreeMap, VecDeque};
+use geminga_common::metadata::cluster_level::Level;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The most unacknowledged messages of a channel, even without a prefetch limit.
@@ -89,7 +90,6 @@ pub(super) struct Unacked {
 #[derive(Default)]
 pub(super) struct Deliveries {
     pub(super) channel: u16,
-    /// Dropped before the messages, so that these are not delivered to this channel again.
     pub(super) consumers: BTreeMap<u64, Subscriber>,
     pub(super) unacked: BTreeMap<u64, Unacked>,
     /// Messages that wait for the channel's prefetch limit, at most one of each consumer.
@@ -103,11 +103,29 @@ pub(super) struct Deliveries {
     last_tag: u64,
     /// The queue behind the consumer of direct replies.
     pub(super) reply_queue: Option<String>,
+    /// Whether all brokers know [`Outcome::Interrupted`].
+    can_interrupt: bool,
+}
+
+impl Drop for Deliveries {
+    /// A message that crashes its consumer is the oldest one that it holds. The others must not exceed a delivery limit.
+    fn drop(&mut self) {
+        // The messages must not be delivered to this channel again.
+        self.consumers.clear();
+        let mut consumers = BTreeSet::new();
+        for Unacked { token, consumer, .. } in std::mem::take(&mut self.unacked).into_values() {
+            if !consumers.insert(consumer) && self.can_interrupt {
+                token.settle(Outcome::Interrupted);
+            }
+        }
+    }
 }
 
 impl Deliveries {
     pub(super) fn new(channel: u16) -> Self {
-        Self { channel, ..Self::default() }
+        let mut deliveries = Self::default();
+        deliveries.channel = channel;
+        deliveries
     }
 
     fn room(&self) -> usize {
@@ -245,6 +263,7 @@ impl Deliveries {
             return token.settle(Outcome::Ack);
         }
         token.mark_sent();
+        self.can_interrupt = self.can_interrupt || cx.core.has_level(Level::TENANT_ISOLATION);
         self.outstanding += usize::from(consumer.is_some());
         let timeout_at = timeout.map_or(Mono::MAX, |it| cx.core.clock().mono().saturating_add(it));
         cx.timeout_at = cx.timeout_at.min(timeout_at);

@@ -3,8 +3,9 @@
 use super::{Management, Result, arguments, flag, short};
 use crate::declarations::new_exchange;
 use crate::error::Exception;
-use crate::topology::{Binding, Destination, Exchange, Request};
+use crate::topology::{Binding, Destination, Exchange, Request, Topology};
 use geminga_broker_auth::TopicOperation;
+use geminga_common::names::percent_decode;
 use serde_json::{Value as Json, json};
 
 /// Parses `source`, `destination`, `destination_type`, `routing_key` and `arguments`.
@@ -114,20 +115,33 @@ impl Exchanges<'_> {
         self.0.change(Request::Bind(binding.clone())).await.map(|_| binding.properties_key())
     }
 
-    /// Removes the binding with these ends and this `properties_key`.
-    pub async fn unbind(self, ends: &Json, key: &str) -> Result<()> {
+    /// Tools encode a `properties_key` once more for a path, or else send it as it is, which a path decodes.
+    async fn find(self, ends: &Json, key: &str) -> Result<Binding> {
         let ends = parse_binding(ends)?;
         self.check_destination(&ends).await?;
-        let is_it = |it: &Binding| {
-            it.source == ends.source && it.destination == ends.destination && it.properties_key() == key
+        let search = |topology: &Topology| {
+            let between = || {
+                topology
+                    .bindings()
+                    .filter(|it| it.source == ends.source && it.destination == ends.destination)
+            };
+            let exact = between().find(|it| it.properties_key() == key);
+            let found = exact.or_else(|| between().find(|it| is_decoded_key(&it.properties_key(), key)));
+            found.map(|it| Binding::clone(it)).ok_or_else(|| Exception::not_found("binding", key))
         };
-        let found = self.0.read(|topology| {
-            topology
-                .bindings()
-                .find(|it| is_it(it))
-                .cloned()
-                .ok_or_else(|| Exception::not_found("binding", key))
-        });
-        self.0.change(Request::Unbind(Binding::clone(&*found.await?))).await.map(drop)
+        self.0.read(search).await
     }
+
+    /// Removes the binding with these ends and this `properties_key`.
+    pub async fn unbind(self, ends: &Json, key: &str) -> Result<()> {
+        self.0.change(Request::Unbind(self.find(ends, key).await?)).await.map(drop)
+    }
+}
+
+/// Whether `given` is a binding's `properties_key` without its encoding.
+#[must_use]
+pub fn is_decoded_key(properties_key: &str, given: &str) -> bool {
+    [properties_key, &properties_key.replace('+', " ")]
+        .into_iter()
+        .any(|it| percent_decode(it).as_deref() == Some(given))
 }

@@ -17,7 +17,7 @@ mod queues;
 
 pub use backlog::Backlog;
 pub use connections::Connections;
-pub use exchanges::Exchanges;
+pub use exchanges::{Exchanges, is_decoded_key};
 pub use messages::Messages;
 pub use policies::Policies;
 pub use queues::{QueueDeletion, Queues};

@@ -3,9 +3,11 @@
 use super::{Management, Result, call, parse, short};
 use crate::declarations::limited;
 use crate::error::Exception;
-use crate::topology::{Policy, Request};
+use crate::topology::{Policy, Request, Topology};
 use crate::wire::Arguments;
 use geminga_broker_auth::Permission;
+use geminga_broker_catalog::NamePattern;
+use geminga_common::metadata::cluster_level::Level;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
@@ -34,9 +36,20 @@ impl Policies<'_> {
         self.0.read(|topology| Ok(topology.policies.iter().map(describe).collect())).await
     }
 
+    /// The streams that keep a longer age than their policy gives, each with that policy.
+    pub async fn spared_streams(self) -> Result<Vec<(String, String)>> {
+        let find = |topology: &Topology| {
+            let spared = topology.queues.values().filter_map(|entry| {
+                let policy = topology.policies.get(&entry.applied.as_ref()?.policy)?;
+                policy.spares(&entry.declared).then(|| (entry.declared.name.clone(), policy.name.clone()))
+            });
+            Ok(spared.collect())
+        };
+        self.0.read(find).await
+    }
+
     /// Completes when the queues apply the change. Returns whether the policy existed before.
     async fn change_policy(self, name: &str, request: Request) -> Result<bool> {
-        self.0.session.check(Permission::TenantAdmin, &self.0.tenant())?;
         let existed = self.0.read(|topology| Ok(topology.policies.get(name).is_some())).await?;
         call(&self.0.core, self.0.vhost.topology.request(request)).await?;
         Box::pin(self.0.vhost.reconfigure(|_| true)).await;
@@ -53,12 +66,20 @@ impl Policies<'_> {
             definition: limited(Arguments::from_json(&definition))?,
             priority: priority.unwrap_or(0),
             classes: self.0.core.catalog().acls().classes().await.map_err(|_| Exception::unavailable())?,
+            overrides_streams: self.0.core.require_level(Level::MIGRATION, "the policy").await.is_ok(),
         };
+        self.0.session.check(Permission::TenantAdmin, &self.0.tenant())?;
+        let compile = move || NamePattern::new(&policy.pattern, policy.classes).map(|_| policy);
+        let compiled = self.0.core.tenant_pool().run_for_routing(self.0.namespace().tenant(), compile).await;
+        let policy = compiled
+            .map_err(|_| Exception::unavailable())?
+            .map_err(|it| Exception::precondition(it.to_string()))?;
         Ok(!self.change_policy(name, Request::SetPolicy(policy)).await?)
     }
 
     /// Fails if the policy does not exist.
     pub async fn delete_policy(self, name: &str) -> Result<()> {
+        self.0.session.check(Permission::TenantAdmin, &self.0.tenant())?;
         let existed = self.change_policy(name, Request::DeletePolicy(name.to_owned())).await?;
         Ok(existed.then_some(()).ok_or_else(|| Exception::not_found("policy", name))?)
     }

@@ -44,12 +44,18 @@ impl Queues<'_> {
         let policy = entry.applied.as_ref().and_then(|it| topology.policies.get(&it.policy));
         let mut arguments = queue.arguments.table().to_json();
         arguments["x-queue-type"] = kind.into();
-        json!({
+        let mut described = json!({
             "vhost": self.0.name, "name": queue.name, "type": kind, "durable": queue.durable,
             "auto_delete": queue.auto_delete, "exclusive": queue.owner.is_some(), "arguments": arguments,
             "policy": policy.map(|it| &it.name),
             "effective_policy_definition": policy.map_or(json!({}), |it| it.definition.table().to_json()),
-        })
+        });
+        let parsed = entry.parsed();
+        if parsed.kind == QueueType::Quorum {
+            described["delivery_limit"] =
+                parsed.settings.delivery_limit.map_or("unlimited".into(), Json::from);
+        }
+        described
     }
 
     /// The queues that the client may see, or one of them, without their counts.

@@ -1,6 +1,6 @@
 //! Policies, which give arguments to the queues and exchanges whose names match a pattern. At most one applies to each.
 
-use super::arguments::{QueueArguments, QueueType};
+use super::arguments::{QueueArguments, QueueType, age_ms};
 use super::rows::{Policy, Queue};
 use crate::error::Exception;
 use crate::wire::{Arguments, Table, Value};
@@ -51,21 +51,27 @@ fn types_of(key: &[u8]) -> Option<&'static [QueueType]> {
     known.or(key.starts_with(b"ha-").then_some(&[Classic]))
 }
 
-/// Of two numbers the lower one counts. Otherwise the queue's own argument does, except for a quorum queue's overflow.
-fn merge(own: Table<'_>, definition: Table<'_>) -> Arguments {
+/// Whether a policy's value takes the place of the queue's own argument.
+fn overrides(kind: QueueType, key: &[u8], own: Value<'_>, given: Value<'_>) -> bool {
+    match (kind, key) {
+        (Stream, b"max-age" | b"max-length-bytes") | (Quorum, b"overflow") => true,
+        _ => own
+            .integer()
+            .zip(given.integer())
+            .is_some_and(|(own, given)| given >= 0 && (given < own || own < 0)),
+    }
+}
+
+/// `keeps_age` leaves the queue its own `x-max-age`.
+fn merge(own: Table<'_>, definition: Table<'_>, keeps_age: bool) -> Arguments {
     let has_exchange = own.get("x-dead-letter-exchange").or(definition.get("dead-letter-exchange")).is_some();
     let mut merged = Vec::new();
-    for (key, value) in
-        definition.iter().filter(|(key, _)| has_exchange || *key != b"dead-letter-routing-key")
-    {
+    for (key, value) in definition.iter() {
         let name = [b"x-", key].concat();
-        let is_lower = |own: Value<'_>| {
-            own.integer()
-                .zip(value.integer())
-                .is_some_and(|(own, given)| given >= 0 && (given < own || own < 0))
-        };
-        let overrides = key == b"overflow" && QueueType::of(own) == Quorum;
-        if name.len() <= u8::MAX.into() && (overrides || own.get(&name).is_none_or(is_lower)) {
+        let is_skipped =
+            (key == b"dead-letter-routing-key" && !has_exchange) || (key == b"max-age" && keeps_age);
+        let wins = own.get(&name).is_none_or(|argument| overrides(QueueType::of(own), key, argument, value));
+        if name.len() <= u8::MAX.into() && wins && !is_skipped {
             value.put_named(&mut merged, name);
         }
     }
@@ -74,6 +80,13 @@ fn merge(own: Table<'_>, definition: Table<'_>) -> Arguments {
 }
 
 impl Policy {
+    /// Whether a stream keeps a longer age than this policy gives, because an upgrade must not shorten it.
+    pub(crate) fn spares(&self, queue: &Queue) -> bool {
+        let own = queue.arguments.table().text("x-max-age").and_then(age_ms);
+        let given = self.definition.table().text("max-age").and_then(age_ms);
+        !self.overrides_streams && own.zip(given).is_some_and(|(own, given)| own > given)
+    }
+
     fn fits(&self, kind: QueueType) -> bool {
         let own = match kind {
             Classic => "classic_queues",
@@ -110,7 +123,7 @@ impl Policy {
                 Value::string("").put_named(&mut own, "x-dead-letter-exchange");
             }
             value.put_named(&mut single, key);
-            QueueArguments::parse(merge(Table(&own), Table(&single)).table())?;
+            QueueArguments::parse(merge(Table(&own), Table(&single), false).table())?;
         }
         Ok(())
     }
@@ -165,7 +178,8 @@ impl Compiled {
     }
 
     pub(super) fn applied_to(&self, queue: &Queue) -> Applied {
-        let arguments = merge(queue.arguments.table(), self.policy.definition.table());
+        let arguments =
+            merge(queue.arguments.table(), self.policy.definition.table(), self.policy.spares(queue));
         Applied { policy: self.policy.name.clone(), priority: self.policy.priority, arguments }
     }
 
@@ -192,6 +206,7 @@ impl Policies {
         self.iter().find(|it| it.name == name)
     }
 
+    /// The sender of a policy has compiled its pattern.
     pub(super) fn check(&self, new: &Policy) -> Result<(), Exception> {
         if self.sorted.len() >= POLICIES_MAX && self.get(&new.name).is_none() {
             return Err(Exception::precondition(format!(
@@ -199,7 +214,7 @@ impl Policies {
             )));
         }
         let refusal = |error: NamePatternError| Exception::precondition(error.to_string());
-        let added = NamePattern::new(&new.pattern, new.classes).map_err(refusal)?.weight();
+        let added = NamePattern::weigh(&new.pattern, new.classes).map_err(refusal)?;
         let replaced = self.sorted.iter().find(|it| it.policy.name == new.name).map_or(0, |it| it.weight());
         if added > replaced && self.weight + added - replaced > WEIGHT_MAX {
             return Err(refusal(NamePatternError::PoliciesTooHeavy(WEIGHT_MAX)));
@@ -225,5 +240,25 @@ impl Policies {
     /// The first policy that `covers` accepts.
     pub(super) fn find(&self, covers: impl Fn(&Compiled) -> bool) -> Option<&Arc<Compiled>> {
         self.sorted.iter().find(|it| covers(it))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_policy_from_an_earlier_release_never_shortens_a_stream() {
+        let arguments = json!({ "x-queue-type": "stream", "x-max-age": "2h", "x-max-length-bytes": 5 });
+        let queue = Queue { arguments: Arguments::from_json(&arguments).unwrap(), ..Queue::default() };
+        for (age, overrides_streams, hours) in [("1h", false, 2), ("3h", false, 3), ("1h", true, 1)] {
+            let definition = Arguments::from_json(&json!({ "max-age": age, "max-length-bytes": 9 })).unwrap();
+            let policy = Policy { definition, overrides_streams, ..Policy::default() };
+            assert_eq!(policy.spares(&queue), hours == 2);
+            let applied = Policies::default().insert(policy).unwrap().applied_to(&queue);
+            let settings = QueueArguments::parse(applied.arguments.table()).unwrap().settings;
+            assert_eq!((settings.message_ttl_ms, settings.max_bytes), (Some(hours * 3_600_000), Some(9)));
+        }
     }
 }

@@ -85,6 +85,9 @@ pub(crate) struct Policy {
     pub(crate) priority: i64,
     #[serde(default, skip_serializing_if = "Classes::is_unicode")]
     pub(crate) classes: Classes,
+    /// Unset in a policy from below cluster level 8. It then never shortens the age that a stream has declared.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) overrides_streams: bool,
 }
 
 /// Identifies a connection within the cluster.

@@ -32,7 +32,9 @@ use futures::future::{BoxFuture, OptionFuture};
 use geminga_broker_auth::AuthError;
 use geminga_broker_core::Session;
 use geminga_broker_core::rpc::{Kind, PeerStream};
+use geminga_common::clock::Mono;
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::spoken::Spoken;
 use geminga_common::tls::Stream;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
@@ -125,7 +127,19 @@ pub(crate) async fn serve(
         _ => {}
     }
     tracing::debug!(%address, %end, "Kafka connection ended");
+    report_unsupported(permit, &end, core.clock().mono());
     let _best_effort = tokio::time::timeout(CLOSE_TIMEOUT, connection.responses.flush()).await;
+}
+
+fn report_unsupported(permit: &ConnectionPermit, end: &End, now: Mono) {
+    const SERVED: &[Spoken] = &[Spoken::Kafka];
+    if !permit.report_other_protocol(SERVED, now)
+        && let End::Wire(WireError::Unsupported { key, version, .. }) = end
+    {
+        let name = ApiKey::try_from(*key).map_or_else(|()| format!("API {key}"), |key| format!("{key:?}"));
+        let advice = "Let the client negotiate its versions, or upgrade it. The manual's page on Kafka lists the requests";
+        permit.report_unsupported(SERVED, &format!("version {version} of Kafka's {name}"), advice, now);
+    }
 }
 
 /// Serves the clients that other brokers relay, for as long as the result exists.

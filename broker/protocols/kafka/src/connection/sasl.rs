@@ -64,18 +64,16 @@ impl Expected {
     }
 }
 
+const INVALID_NAMESPACE: &str = "the namespace must have the form tenant/namespace";
+
 fn namespace(name: &str) -> Result<NamespaceName, &'static str> {
-    NamespaceName::parse(name).map_err(|_| "the namespace must have the form tenant/namespace")
+    NamespaceName::parse(name).map_err(|_| INVALID_NAMESPACE)
 }
 
 /// The user name is `tenant/namespace` with a token, `tenant/namespace/user` with a password, or any other name
 /// with either.
 fn split_name(name: &str) -> Result<(Option<NamespaceName>, Option<&str>), &'static str> {
-    Ok(match name.match_indices('/').nth(1) {
-        Some((at, _)) => (Some(namespace(&name[..at])?), Some(&name[at + 1..])),
-        None if name.contains('/') => (Some(namespace(name)?), None),
-        None => (None, Some(name)),
-    })
+    NamespaceName::split_login(name).map_err(|_| INVALID_NAMESPACE)
 }
 
 fn plain(message: &str) -> Result<Presented, &'static str> {

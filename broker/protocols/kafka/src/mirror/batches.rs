@@ -23,15 +23,33 @@ const DELETE_HORIZON: u16 = 1 << 6;
 /// A smaller part of a split batch is not compressed again.
 const COMPRESSED_BYTES_MIN: usize = 1024;
 
-/// A batch of the source that has committed records.
+/// A batch that has committed records.
+#[derive(Clone)]
 pub(super) struct Committed {
     offset: u64,
     header: BatchHeader,
     body: Bytes,
 }
 
-/// Returns the batches that have committed records from `from` on, and the offset of the next fetch.
-pub(super) fn committed(data: PartitionData, from: u64) -> Result<(Vec<Committed>, u64)> {
+/// One partition of a Fetch response.
+pub(super) struct Fetched {
+    /// Those that have committed records from the wanted offset on.
+    pub(super) batches: Vec<Committed>,
+    /// The offset of the next fetch.
+    pub(super) next: u64,
+    /// The epoch of the leader that wrote the last batch.
+    pub(super) leader_epoch: Option<i32>,
+}
+
+/// What tells one record from another at the same offset.
+#[derive(PartialEq, Eq)]
+pub(super) struct Fingerprint {
+    time_ms: Option<u64>,
+    key: Option<u32>,
+    value: Option<u32>,
+}
+
+pub(super) fn committed(data: PartitionData, from: u64) -> Result<Fetched> {
     let mut starts: Vec<_> = data
         .aborted_transactions
         .iter()
@@ -39,8 +57,11 @@ pub(super) fn committed(data: PartitionData, from: u64) -> Result<(Vec<Committed
         .map(|it| (it.first_offset as u64, it.producer_id.0))
         .collect();
     starts.sort_by(|a, b| b.cmp(a));
-    let (mut rest, mut aborted, mut batches, mut next) =
-        (data.records.unwrap_or_default(), HashSet::new(), Vec::new(), from);
+    let mut rest = data.records.unwrap_or_default();
+    let mut aborted = HashSet::new();
+    let mut batches = Vec::new();
+    let mut next = from;
+    let mut leader_epoch = None;
     // The last batch may be incomplete.
     while let Some(mut prefix) = rest.get(..LENGTH_END) {
         let (offset, size) = (prefix.get_u64(), LENGTH_END + prefix.get_u32() as usize);
@@ -63,8 +84,9 @@ pub(super) fn committed(data: PartitionData, from: u64) -> Result<(Vec<Committed
             batches.push(Committed { offset, header, body: batch.slice(HEADER_LEN..) });
         }
         next = next.max(end);
+        leader_epoch = Some((&batch[LENGTH_END..]).get_i32());
     }
-    Ok((batches, next))
+    Ok(Fetched { batches, next, leader_epoch })
 }
 
 fn seal(header: BatchHeader, body: &[u8]) -> NewBatch {
@@ -86,6 +108,29 @@ fn seal(header: BatchHeader, body: &[u8]) -> NewBatch {
 }
 
 impl Committed {
+    /// A batch that has been copied.
+    pub(super) fn stored(offset: u64, batch: &Bytes) -> Result<Self> {
+        Ok(Self { offset, header: BatchHeader::parse(batch)?, body: batch.slice(HEADER_LEN..) })
+    }
+
+    /// The offset after its last record.
+    pub(super) fn end(&self) -> u64 {
+        self.offset + u64::from(self.header.last_delta) + 1
+    }
+
+    /// `None` if it has no record at this offset.
+    pub(super) fn fingerprint(&self, offset: u64) -> Result<Option<Fingerprint>> {
+        let mut found = None;
+        let plain = decompress(&self.header, &self.body, UNCOMPRESSED_BYTES_MAX)?;
+        records::for_each(&self.header, &plain, |record, _| {
+            if self.offset + u64::from(record.nth) == offset {
+                let Record { time_ms, key, value, .. } = *record;
+                found = Some(Fingerprint { time_ms, key: key.map(crc32c), value: value.map(crc32c) });
+            }
+        })?;
+        Ok(found)
+    }
+
     /// The batch with its offset, if it can be stored as one entry without being unpacked.
     pub(super) fn whole(&self, from: u64, bytes_max: usize) -> Option<(u64, NewBatch)> {
         let BatchHeader { records, last_delta, size, .. } = self.header;
@@ -172,7 +217,8 @@ mod tests {
         let data = PartitionData::default()
             .with_records(Some(Bytes::copy_from_slice(log)))
             .with_aborted_transactions(Some(aborted));
-        let ((batches, next), mut entries) = (committed(data, from)?, Vec::new());
+        let Fetched { batches, next, .. } = committed(data, from)?;
+        let mut entries = Vec::new();
         for it in batches {
             entries.extend(
                 it.whole(from, bytes_max)

@@ -98,18 +98,36 @@ impl Connection {
         request: &R,
         versions: RangeInclusive<i16>,
     ) -> Result<R::Response> {
+        let mut responses = self.call_each(std::slice::from_ref(request), versions).await?;
+        responses.pop().context("no response")
+    }
+
+    /// Sends all requests before it reads their responses, so they must fit into the socket's buffers.
+    pub(super) async fn call_each<R: Request>(
+        &mut self,
+        requests: &[R],
+        versions: RangeInclusive<i16>,
+    ) -> Result<Vec<R::Response>> {
         let key = ApiKey::try_from(R::KEY).map_err(|()| anyhow!("unknown API {}", R::KEY))?;
         let Some(version) =
             versions.rev().find(|it| self.versions.get(&R::KEY).is_some_and(|offered| offered.contains(it)))
         else {
             bail!("the source has no suitable version of {key:?}");
         };
-        let body = wire::encode(request, version)?;
-        let exchange = async { self.pipeline.send((key, version), CLIENT_ID, &body).await?.await };
-        let response = timeout(CALL_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        Ok(wire::decode(
-            response.with_context(|| format!("no answer to {key:?} from {}", self.address))?,
-            version,
-        )?)
+        let bodies = requests.iter().map(|it| wire::encode(it, version)).collect::<Result<Vec<_>, _>>()?;
+        let exchange = async {
+            let mut pending = Vec::new();
+            for body in &bodies {
+                pending.push(self.pipeline.send((key, version), CLIENT_ID, body).await?);
+            }
+            let mut responses = Vec::new();
+            for response in pending {
+                responses.push(response.await?);
+            }
+            std::io::Result::Ok(responses)
+        };
+        let responses = timeout(CALL_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let responses = responses.with_context(|| format!("no answer to {key:?} from {}", self.address))?;
+        responses.into_iter().map(|it| Ok(wire::decode(it, version)?)).collect()
     }
 }

@@ -1,48 +1,50 @@
-//! The stored mirrors. Every broker copies the partitions that it owns, and one broker copies everything else.
+//! The stored mirrors: starts the task of each, and serves the REST API.
 
-use super::copier::Copier;
-use super::link::{Link, Record, Stored, local_topics};
-use super::schemas::Registry;
+use super::link::{Link, Record, Stored};
+use super::progress::Progress;
+use super::promotion::Promoted;
+use super::registry::Registry;
 use super::source::Source;
-use super::{lag, offsets, promotion, topics};
-use crate::catalog::TopicInfo;
+use super::{promotion, status, task};
 use crate::context::{Ports, Shared};
 use anyhow::Result;
 use futures::future::join;
 use geminga_broker_catalog::mirrors::{Mirror, MirrorStatus, Promotion};
 use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
+use geminga_broker_core::TopicError;
 use geminga_broker_core::mirrors::{MirrorCall, MirrorControl, MirrorError};
 use geminga_broker_core::session::Caller;
 use geminga_broker_core::topology::Membership;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::metadata::{Compare, Op, Txn, TxnOutcome};
-use geminga_common::names::{Domain, NamespaceName, TopicName};
+use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// How often a broker checks which partitions it owns, and repeats a copy that has failed.
-const OWNERSHIP_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between copies of group offsets. Topics, configs and schemas are copied in every fifth round.
-const ROUND_PAUSE: Duration = Duration::from_secs(2);
-const SLOW_ROUNDS: u64 = 5;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The most failures that the answer to a promotion names.
+const NAMED_FAILURES_MAX: usize = 20;
 
 pub(crate) struct Mirrors {
     shared: Arc<Shared>,
     ports: Arc<Ports>,
     membership: Membership,
+    /// Each with the settings that it belongs to. It outlives a task, which every promotion replaces.
+    progress: Mutex<HashMap<NamespaceName, (Arc<Stored>, Arc<Progress>)>>,
 }
 
 impl Mirrors {
     /// The REST API reaches the mirrors for as long as the result exists.
     pub(crate) fn start(shared: Arc<Shared>, ports: Arc<Ports>) -> Arc<Self> {
         let core = shared.core.clone();
-        let this = Arc::new(Self { membership: Membership::of(&core), shared, ports });
+        let this =
+            Arc::new(Self { membership: Membership::of(&core), shared, ports, progress: Mutex::default() });
         core.register_mirrors(Arc::downgrade(&this) as Weak<dyn MirrorControl>);
         let (task, stop) = (this.clone(), core.tasks().token());
         core.tasks().spawn("kafka mirrors", OnFailure::Log, async move {
@@ -59,7 +61,7 @@ impl Mirrors {
         let on_change = move || notify.notify_one();
         while let Err(error) = records.start(&self.membership.metadata, tasks, on_change.clone()).await {
             tracing::warn!(%error, "cannot read the mirrors; retrying");
-            sleep(OWNERSHIP_INTERVAL).await;
+            sleep(RETRY_PAUSE).await;
         }
         let mut running = HashMap::<NamespaceName, (Arc<Record>, DropGuard)>::new();
         loop {
@@ -78,28 +80,25 @@ impl Mirrors {
                     });
                 running.insert(stored.namespace.clone(), task);
             }
+            self.progress.lock().retain(|namespace, _| !previous.contains_key(namespace));
             drop(previous);
             changed.notified().await;
         }
     }
 
     async fn run(&self, stored: Arc<Record>) {
-        let (namespace, limiter) = (stored.namespace.clone(), LogLimiter::default());
-        let report = |error: anyhow::Error| {
-            if let Some(suppressed) = limiter.admit(self.shared.core.clock().mono()) {
-                tracing::warn!(%namespace, error = format!("{error:#}"), suppressed, "a mirror cannot copy; retrying");
-            }
-        };
+        let namespace = stored.namespace.clone();
         let copy = async {
+            let limiter = LogLimiter::default();
             // The key file is read again when it changes.
-            while let Err(missing) = self.shared.core.catalog().secrets().open(&stored.settings) {
-                report(missing.into());
-                sleep(ROUND_PAUSE).await;
+            while let Err(error) = self.shared.core.catalog().secrets().open(&stored.settings) {
+                if let Some(suppressed) = limiter.admit(self.shared.core.clock().mono()) {
+                    tracing::warn!(%namespace, %error, suppressed, "a mirror cannot copy; retrying");
+                }
+                sleep(RETRY_PAUSE).await;
             }
             match self.link(&stored) {
-                Ok(link) => {
-                    _ = join(self.copy_records(&link, &report), self.copy_the_rest(&link, &report)).await
-                }
+                Ok(link) => task::run(&link, &self.progress(&link)).await,
                 Err(error) => {
                     tracing::error!(%namespace, error = format!("{error:#}"), "cannot start a mirror")
                 }
@@ -107,10 +106,10 @@ impl Mirrors {
         };
         let forget_when_void = async {
             loop {
-                if !self.is_current(&*stored) {
+                if !stored.is_current(&self.shared) {
                     let _deleted_unless_unavailable = self.read(&namespace).await;
                 }
-                sleep(ROUND_PAUSE).await;
+                sleep(RETRY_PAUSE).await;
             }
         };
         join(copy, forget_when_void).await;
@@ -121,94 +120,24 @@ impl Mirrors {
         Link::new(self.shared.clone(), self.ports.clone(), Arc::new(record.with_settings(settings)))
     }
 
-    fn is_current<S>(&self, stored: &Stored<S>) -> bool {
-        let catalog = self.shared.core.catalog();
-        catalog.policies(&stored.namespace).is_some()
-            && catalog.incarnations().of(&stored.namespace) == stored.incarnation
-    }
-
-    /// For each name, whether this broker owns it.
-    async fn owns(&self, link: &Link, names: &[TopicName]) -> Vec<bool> {
-        let (leaders, is_current) = (
-            self.shared.catalog.topology.leaders(link.namespace(), names).await,
-            self.is_current(&*link.stored),
-        );
-        leaders
-            .iter()
-            .map(|it| {
-                is_current && it.as_ref().is_some_and(|it| *it.broker == *self.ports.nodes.own().broker)
-            })
-            .collect()
-    }
-
-    async fn owned_partitions(&self, link: &Link) -> Vec<(Arc<TopicInfo>, i32)> {
-        let topics = local_topics(&self.shared, link.namespace()).await.unwrap_or_default();
-        let active = || topics.iter().filter(|(_, mirror)| mirror.is_active()).map(|(info, _)| info);
-        let names: Vec<_> = active().flat_map(|it| it.partition_names()).cloned().collect();
-        let owned = self.owns(link, &names).await;
-        let partitions =
-            active().flat_map(|info| (0..info.partitions as i32).map(|index| (info.clone(), index)));
-        partitions.zip(owned).filter_map(|(partition, is_owned)| is_owned.then_some(partition)).collect()
-    }
-
-    async fn copy_records(&self, link: &Link, report: &(dyn Fn(anyhow::Error) + Sync)) {
-        let keys = |all: &[(Arc<TopicInfo>, i32)]| {
-            all.iter().map(|(topic, index)| (topic.id, *index)).collect::<Vec<_>>()
-        };
-        loop {
-            let (owned, has_failed) = (self.owned_partitions(link).await, AtomicBool::new(false));
-            let report = |error| {
-                has_failed.store(true, Relaxed);
-                report(error);
-            };
-            let copier = Copier { link, stop: CancellationToken::new(), report: &report };
-            let watch = async {
-                sleep(OWNERSHIP_INTERVAL).await;
-                while !has_failed.load(Relaxed) && keys(&self.owned_partitions(link).await) == keys(&owned) {
-                    sleep(OWNERSHIP_INTERVAL).await;
-                }
-                copier.stop.cancel();
-            };
-            let copy = async {
-                if !owned.is_empty() {
-                    copier.run(&owned).await.unwrap_or_else(report);
-                }
-            };
-            tokio::join!(copy, watch);
+    fn progress(&self, link: &Link) -> Arc<Progress> {
+        let new = || (link.stored.clone(), Arc::default());
+        let mut all = self.progress.lock();
+        let entry = all.entry(link.namespace().clone()).or_insert_with(new);
+        if entry.0.settings != link.stored.settings || entry.0.incarnation != link.stored.incarnation {
+            *entry = new();
         }
+        entry.1.clone()
     }
 
-    async fn copy_the_rest(&self, link: &Link, report: &(dyn Fn(anyhow::Error) + Sync)) {
-        let placement = [TopicName::new(Domain::Persistent, link.namespace().clone(), "__mirror")
-            .expect("a valid topic name")];
-        let rounds = async |seen: &mut offsets::Seen| -> Result<()> {
-            let (mut source, registry) = (Source::connect(link).await?, Registry::of(link)?);
-            for round in 0.. {
-                if round % SLOW_ROUNDS == 0 {
-                    if let Some(registry) = &registry {
-                        registry.copy(link, &|_| true).await.unwrap_or_else(report);
-                    }
-                    topics::copy(link, &mut source, None).await?.unwrap_or_else(report);
-                }
-                offsets::copy(link, &mut source, seen, &|_| false).await?.unwrap_or_else(report);
-                sleep(ROUND_PAUSE).await;
-                if !self.owns(link, &placement).await[0] {
-                    break;
-                }
-            }
-            Ok(())
-        };
-        let mut seen = None;
-        loop {
-            if self.owns(link, &placement).await[0] {
-                rounds(&mut seen).await.unwrap_or_else(report);
-            }
-            sleep(ROUND_PAUSE).await;
-        }
-    }
-
+    /// Fails on all brokers but the one that has the mirror's progress.
     async fn load(&self, namespace: &NamespaceName) -> Result<Link, MirrorError> {
-        self.link(&self.read(namespace).await?).map_err(refused)
+        let record = self.read(namespace).await?;
+        match self.shared.catalog.topology.require_owned(&task::placement(namespace)).await {
+            Ok(()) => self.link(&record).map_err(refused),
+            Err(TopicError::NotOwner(owner)) => Err(MirrorError::NotOwner(owner)),
+            Err(error) => Err(unavailable(error)),
+        }
     }
 
     /// Reads a mirror from the store. One that has outlived its namespace is deleted.
@@ -218,7 +147,7 @@ impl Mirrors {
         let stored: Record = decode(&record.value).map_err(unavailable)?;
         let exists = match self.shared.catalog.topology.refresh_namespace(namespace).await {
             Err(NamespaceError::NamespaceNotFound(_)) => false,
-            refreshed => refreshed.map(|()| self.is_current(&stored)).map_err(unavailable)?,
+            refreshed => refreshed.map(|()| stored.is_current(&self.shared)).map_err(unavailable)?,
         };
         if !exists {
             let compares = vec![Compare::ModRevision(key.clone(), record.mod_revision)];
@@ -264,6 +193,12 @@ fn refused(error: anyhow::Error) -> MirrorError {
     MirrorError::Refused(format!("{error:#}"))
 }
 
+fn incomplete(Promoted { topics, failures }: &Promoted) -> MirrorError {
+    let named = failures[..failures.len().min(NAMED_FAILURES_MAX)].join("; ");
+    let count = failures.len();
+    MirrorError::Refused(format!("promoted topics: {}; left behind: {count}; {named}", topics.len()))
+}
+
 impl MirrorControl for Mirrors {
     fn set<'a>(
         &'a self,
@@ -281,8 +216,8 @@ impl MirrorControl for Mirrors {
                 Arc::new(Stored { namespace: namespace.clone(), incarnation, creator, settings, promoted });
             let check = async {
                 let link = Link::new(self.shared.clone(), self.ports.clone(), stored.clone())?;
-                if let Some(registry) = Registry::of(&link)? {
-                    registry.subjects().await?;
+                if let Some(registry) = Registry::of(&link, None)? {
+                    registry.list().await?;
                 }
                 Source::connect(&link).await?.topics(Some(Vec::new())).await
             };
@@ -298,7 +233,10 @@ impl MirrorControl for Mirrors {
     }
 
     fn status<'a>(&'a self, namespace: &'a NamespaceName) -> MirrorCall<'a, MirrorStatus> {
-        Box::pin(async move { lag::status(&self.load(namespace).await?).await.map_err(unavailable) })
+        Box::pin(async move {
+            let link = self.load(namespace).await?;
+            status::status(&link, &self.progress(&link)).await.map_err(unavailable)
+        })
     }
 
     fn promote<'a>(
@@ -307,15 +245,20 @@ impl MirrorControl for Mirrors {
         request: Promotion,
     ) -> MirrorCall<'a, Vec<String>> {
         Box::pin(async move {
-            let topics = if request.force {
+            let promoted = if request.force {
                 let topics =
                     promotion::select(&self.shared, namespace, &request.topics).await.map_err(refused)?;
-                promotion::force(&self.shared, &topics).await.map(|()| topics).map_err(unavailable)?
+                promotion::force(&self.shared, &topics).await.map_err(unavailable)?;
+                Promoted {
+                    topics: topics.iter().map(|it| it.name.to_string()).collect(),
+                    failures: Vec::new(),
+                }
             } else {
-                promotion::promote(&self.load(namespace).await?, &request.topics).await.map_err(refused)?
+                let link = self.load(namespace).await?;
+                promotion::promote(&link, &self.progress(&link), &request.topics).await.map_err(refused)?
             };
-            let names: Vec<_> = topics.iter().map(|it| it.name.to_string()).collect();
-            self.add_promoted(namespace, &names).await.map(|()| names)
+            self.add_promoted(namespace, &promoted.topics).await?;
+            if promoted.failures.is_empty() { Ok(promoted.topics) } else { Err(incomplete(&promoted)) }
         })
     }
 

@@ -1,16 +1,21 @@
 //! Copies the records of the mirror partitions that this broker owns, with one connection to each leader at the source.
+//!
+//! A source can lose records and then give their offsets to others. So after a new connection or a change of its
+//! leader, a partition continues only if the source still has the last record that was copied.
 
-use super::batches;
+use super::batches::{self, Committed, Fetched, Fingerprint};
 use super::connection::{Connection, check};
 use super::link::Link;
 use super::source::{self, EARLIEST, LATEST, Remote, Source};
+use super::topics::compacts;
 use crate::catalog::TopicInfo;
 use anyhow::{Context as _, Result, anyhow, bail};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
+use geminga_bookie_client::entry::Kind;
 use geminga_broker_core::session::{AppendOptions, Appender, Logs};
-use geminga_broker_core::topic::{Client, CopiedAt, NewBatch};
-use geminga_broker_core::{Reply, Session};
+use geminga_broker_core::topic::{Client, CopiedAt, LogQuery, NewBatch};
+use geminga_broker_core::{BrokerClient, Reply, Session};
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -26,27 +31,6 @@ const TRUNCATION_INTERVAL: Duration = Duration::from_secs(5);
 /// The most partitions that are loaded at a time.
 const CONCURRENCY: usize = 16;
 
-/// The mirror as a producer in the stats.
-struct MirrorClient(u64, String);
-
-impl Client for MirrorClient {
-    fn id(&self) -> u64 {
-        self.0
-    }
-
-    fn address(&self) -> &str {
-        &self.1
-    }
-
-    fn version(&self) -> &str {
-        "geminga-mirror"
-    }
-
-    fn probe(&self, _: Duration) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(true))
-    }
-}
-
 struct Partition {
     topic: Arc<TopicInfo>,
     remote: Remote,
@@ -55,6 +39,10 @@ struct Partition {
     end: u64,
     /// The offset of the next fetch. Only records that are not copied lie between `end` and it.
     position: u64,
+    /// The last record here, until the source has shown that it has the same. `position` is then its offset.
+    unconfirmed: Option<Fingerprint>,
+    /// The highest leader epoch of the batches that were fetched.
+    leader_epoch: Option<i32>,
     /// The latest append. The topic stores none after one that has failed.
     receipt: Option<BoxFuture<'static, Result<()>>>,
     /// The first offset here, and when it may be raised again.
@@ -109,22 +97,74 @@ impl Copier<'_> {
         Session::internal(&self.link.shared.core, self.link.namespace())
     }
 
+    fn client(&self) -> Arc<dyn Client> {
+        Arc::new(BrokerClient::new(
+            self.link.shared.core.next_id(),
+            self.link.servers[0].to_string(),
+            "geminga-mirror",
+        ))
+    }
+
     async fn open(&self, topic: Arc<TopicInfo>, remote: Remote) -> Result<Partition> {
-        let (name, session) = (topic.partition(remote.index)?, self.session());
-        let client =
-            Arc::new(MirrorClient(self.link.shared.core.next_id(), self.link.servers[0].to_string()));
+        let name = topic.partition(remote.index)?;
+        let session = self.session();
         let appender =
-            Logs(&session).mirror_appender(&name, client).await.with_context(|| name.to_string())?;
+            Logs(&session).mirror_appender(&name, self.client()).await.with_context(|| name.to_string())?;
         let bounds = Logs(&session).describe(&name).await?.bounds().await?;
-        Ok(Partition {
+        let mut partition = Partition {
             topic,
             remote,
             appender,
             end: bounds.end,
             position: bounds.end,
+            unconfirmed: None,
+            leader_epoch: None,
             receipt: None,
             first: (bounds.first, Mono::ZERO),
-        })
+        };
+        self.step_back(&mut partition).await.with_context(|| name.to_string())?;
+        Ok(partition)
+    }
+
+    /// Makes the next fetch start at the last record that is here, if there is one. No append may be pending.
+    async fn step_back(&self, it: &mut Partition) -> Result<()> {
+        it.position = it.end;
+        let Some(last) = it.end.checked_sub(1) else { return Ok(()) };
+        let mut reader = Logs(&self.session()).reader(it.appender.topic(), &self.client()).await?;
+        let query = LogQuery { from: last, bytes_max: 1, committed_only: false, prefers_compacted: false };
+        let read = reader.read_stored(query).await?;
+        if let Some(entry) = read.entries.first().filter(|it| it.entry.header.kind == Kind::KafkaBatch) {
+            let batch = Committed::stored(entry.indexes().start, &entry.entry.payload)?;
+            it.unconfirmed =
+                self.link.shared.background.run(async move { batch.fingerprint(last) }).await??;
+        }
+        if it.unconfirmed.is_some() {
+            it.position = last;
+        }
+        Ok(())
+    }
+
+    /// Fails the topic unless the response has the unconfirmed record, or compaction may have removed that.
+    async fn confirm(&self, leader: &mut Connection, it: &mut Partition, fetched: &Fetched) -> Result<()> {
+        let offset = it.position;
+        let found = match fetched.batches.first().cloned() {
+            Some(batch) => {
+                self.link.shared.background.run(async move { batch.fingerprint(offset) }).await??
+            }
+            None => None,
+        };
+        let is_compacted = found.is_none() && compacts(leader, it.topic.name.clone()).await?;
+        if found != it.unconfirmed && !is_compacted {
+            let reason = format!(
+                "the source has lost offset {offset} of partition {}, and used it again",
+                it.remote.index
+            );
+            self.link.fail(&it.topic, reason.clone()).await?;
+            bail!(reason);
+        }
+        it.unconfirmed = None;
+        it.position = it.end;
+        Ok(())
     }
 
     async fn copy(&self, mut leader: Connection, wanted: Vec<(Arc<TopicInfo>, Remote)>) -> Result<()> {
@@ -167,18 +207,22 @@ impl Copier<'_> {
             return Box::pin(self.return_to_range(leader, it)).await;
         }
         check(data.error_code)?;
-        let (source_first, now) =
-            ((data.log_start_offset.max(0) as u64).min(it.end), self.link.shared.core.clock().mono());
-        if source_first > it.first.0 && now >= it.first.1 {
-            let session = self.session();
-            Logs(&session)
-                .truncate(&Logs(&session).describe(it.appender.topic()).await?, source_first)
-                .await?;
-            it.first = (source_first, now + TRUNCATION_INTERVAL);
+        self.follow_first_offset(it, data.log_start_offset.max(0) as u64).await?;
+        let is_shorter = (data.high_watermark as u64) < it.end;
+        let fetched = batches::committed(data, it.position)?;
+        if fetched.next == it.position {
+            return if is_shorter { Box::pin(self.check_length(leader, it)).await } else { Ok(()) };
         }
-        let (batches, next) = batches::committed(data, it.position)?;
-        let (from, bytes_max) = (it.position, self.link.shared.core.config().max_message());
-        for batch in batches {
+        let has_new_leader = it.leader_epoch.is_some() && fetched.leader_epoch > it.leader_epoch;
+        it.leader_epoch = it.leader_epoch.max(fetched.leader_epoch);
+        if it.unconfirmed.is_some() {
+            Box::pin(self.confirm(leader, it, &fetched)).await?;
+        } else if has_new_leader {
+            return Box::pin(self.step_back(it)).await;
+        }
+        let from = it.position;
+        let bytes_max = self.link.shared.core.config().max_message();
+        for batch in fetched.batches.into_iter().filter(|batch| batch.end() > from) {
             match batch.whole(from, bytes_max) {
                 Some(whole) => append(it, whole).await,
                 None => {
@@ -190,26 +234,46 @@ impl Copier<'_> {
                 }
             }
         }
-        it.position = next;
+        it.position = fetched.next;
         Ok(())
     }
 
-    /// Skips the records that the source has deleted. A source that ends before the copy is no longer the same log.
-    async fn return_to_range(&self, leader: &mut Connection, it: &mut Partition) -> Result<()> {
-        let first = source::list_offsets(leader, &[&it.remote], EARLIEST).await?[0];
-        let end = source::list_offsets(leader, &[&it.remote], LATEST).await?[0];
+    async fn follow_first_offset(&self, it: &mut Partition, source_first: u64) -> Result<()> {
+        let first = source_first.min(it.end);
+        let now = self.link.shared.core.clock().mono();
+        if first > it.first.0 && now >= it.first.1 {
+            let session = self.session();
+            Logs(&session).truncate(&Logs(&session).describe(it.appender.topic()).await?, first).await?;
+            it.first = (first, now + TRUNCATION_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// A source that ends before the copy is no longer the same log.
+    async fn check_length(&self, leader: &mut Connection, it: &mut Partition) -> Result<()> {
+        let end = source::list_offsets(leader, &[&it.remote], LATEST).await?.remove(0)?;
         if it.end > end {
             let reason =
                 format!("partition {} ends at {end} at the source, but at {} here", it.remote.index, it.end);
-            self.link.fail(&it.topic, reason).await?;
+            self.link.fail(&it.topic, reason.clone()).await?;
+            bail!(reason);
         }
+        Ok(())
+    }
+
+    /// Skips the records that the source has deleted.
+    async fn return_to_range(&self, leader: &mut Connection, it: &mut Partition) -> Result<()> {
+        let first = source::list_offsets(leader, &[&it.remote], EARLIEST).await?.remove(0)?;
+        self.check_length(leader, it).await?;
         if it.position >= first {
             bail!("offset {} is out of range at the source", it.position);
         }
-        if it.position > 0 {
-            tracing::warn!(topic = %it.appender.topic(), from = it.position, to = first, "the source has deleted records that were not copied");
+        let from = it.position.max(it.end);
+        if (1..first).contains(&from) {
+            tracing::warn!(topic = %it.appender.topic(), from, to = first, "the source has deleted records that were not copied");
         }
         it.position = first;
+        it.unconfirmed = None;
         Ok(())
     }
 }

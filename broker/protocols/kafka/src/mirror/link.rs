@@ -10,15 +10,19 @@ use geminga_broker_catalog::mirrors::{Mirror, MirrorTls, TopicMirror};
 use geminga_broker_core::session::{Admin, Caller};
 use geminga_broker_core::topology::Endpoint;
 use geminga_broker_core::{Session, TopicError};
+use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::{Connector, system_ca_file};
 use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The record `mirror/{tenant}/{ns}`, in the versioned JSON format.
 pub(super) type Record = Stored<Secret<Mirror>>;
+
+/// The reason of each topic or group that cannot be copied.
+pub(super) type Failures = BTreeMap<String, String>;
 
 /// A mirror, with its settings decrypted or as they are stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +38,13 @@ pub(super) struct Stored<S = Mirror> {
 }
 
 impl<S> Stored<S> {
+    /// Whether its namespace still exists.
+    pub(super) fn is_current(&self, shared: &Shared) -> bool {
+        let catalog = shared.core.catalog();
+        catalog.policies(&self.namespace).is_some()
+            && catalog.incarnations().of(&self.namespace) == self.incarnation
+    }
+
     pub(super) fn with_settings<T>(&self, settings: T) -> Stored<T> {
         Stored {
             namespace: self.namespace.clone(),
@@ -55,6 +66,7 @@ pub(super) struct Link {
     pub(super) tls: Option<Connector>,
     /// `None` with PLAIN.
     pub(super) scram: Option<ScramMechanism>,
+    log: LogLimiter,
 }
 
 fn whole_names(pattern: Option<&str>, default: &str) -> Result<Regex> {
@@ -104,6 +116,7 @@ impl Link {
             groups: whole_names(settings.groups.as_deref(), "(?s).*")?,
             tls: settings.tls.as_ref().map(connector).transpose()?,
             scram,
+            log: LogLimiter::default(),
             shared,
             ports,
             stored,
@@ -112,6 +125,14 @@ impl Link {
 
     pub(super) fn namespace(&self) -> &NamespaceName {
         &self.stored.namespace
+    }
+
+    /// Logs an error after which the copy is repeated.
+    pub(super) fn report(&self, error: anyhow::Error) {
+        if let Some(suppressed) = self.log.admit(self.shared.core.clock().mono()) {
+            let error = format!("{error:#}");
+            tracing::warn!(namespace = %self.namespace(), error, suppressed, "a mirror cannot copy; retrying");
+        }
     }
 
     /// Whether a topic of the source is to be created here.

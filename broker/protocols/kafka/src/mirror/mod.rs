@@ -4,12 +4,14 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `control` | the stored mirrors, their tasks on each broker, and the REST API's operations |
+//! | `control` | the stored mirrors, and the REST API's operations |
+//! | `task` | the loops of one mirror on each broker |
 //! | `link` | one mirror with its parsed settings |
 //! | `connection`, `source` | a client of one broker of the source; of all its brokers |
 //! | `copier`, `batches` | copies the partitions that this broker owns; selects and rewrites their batches |
-//! | `topics`, `offsets`, `schemas` | copy everything else, on one broker |
-//! | `lag`, `promotion` | compare the two sides; end the copy of topics |
+//! | `topics`, `offsets`, `schemas` | copy everything else, on one broker, which keeps the results in `progress` |
+//! | `registry`, `subject` | a client of the source's Schema Registry; copies one of its subjects |
+//! | `lag`, `status`, `promotion` | compare the two sides; report that; end the copy of topics |
 
 mod batches;
 mod connection;
@@ -18,9 +20,14 @@ mod copier;
 mod lag;
 mod link;
 mod offsets;
+mod progress;
 mod promotion;
+mod registry;
 mod schemas;
 mod source;
+mod status;
+mod subject;
+mod task;
 mod topics;
 
 pub(crate) use control::Mirrors;

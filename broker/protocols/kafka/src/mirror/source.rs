@@ -47,7 +47,7 @@ pub(super) async fn list_offsets(
     leader: &mut Connection,
     partitions: &[&Remote],
     timestamp: i64,
-) -> Result<Vec<u64>> {
+) -> Result<Vec<Result<u64>>> {
     let partition = |it: &&Remote| {
         ListOffsetsPartition::default().with_partition_index(it.index).with_timestamp(timestamp)
     };
@@ -63,12 +63,12 @@ pub(super) async fn list_offsets(
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|it| ((&topic.name.0, it.partition_index), it)));
     let found: HashMap<_, _> = found.collect();
-    let offset = |it: &&Remote| {
+    let offset = |it: &&Remote| -> Result<u64> {
         let answer = found.get(&(&it.topic, it.index)).context("the source has left out a partition")?;
         check(answer.error_code).with_context(|| format!("partition {} of {}", it.index, it.topic))?;
         Ok(answer.offset.try_into()?)
     };
-    partitions.iter().map(offset).collect()
+    Ok(partitions.iter().map(offset).collect())
 }
 
 /// Reads committed records from a leader's partitions, each from an offset. The results are in their order.
@@ -114,7 +114,7 @@ pub(super) async fn fetch(
     Ok(partitions.iter().map(take).collect())
 }
 
-/// It must be dropped after a call has failed or was cancelled.
+/// It must be dropped after a call has failed or was cancelled, unless that broker is disconnected.
 pub(super) struct Source<'a> {
     link: &'a Link,
     first: Connection,
@@ -160,6 +160,10 @@ impl<'a> Source<'a> {
 
     pub(super) fn address(&self, id: BrokerId) -> Result<&Endpoint> {
         self.brokers.get(&id).ok_or_else(|| anyhow!("a partition has no leader at the source"))
+    }
+
+    pub(super) fn disconnect(&mut self, id: BrokerId) {
+        self.open.remove(&id);
     }
 
     pub(super) async fn broker(&mut self, id: BrokerId) -> Result<&mut Connection> {

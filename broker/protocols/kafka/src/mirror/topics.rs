@@ -1,7 +1,7 @@
 //! Creates the topics of a mirror, and follows their partition counts and configs.
 
-use super::connection::check;
-use super::link::Link;
+use super::connection::{Connection, check};
+use super::link::{Failures, Link};
 use super::source::Source;
 use crate::catalog::{TopicInfo, topic_name};
 use crate::configs::{Configs, Inherited, Kind, definition};
@@ -55,6 +55,23 @@ fn configs(described: &DescribeConfigsResult, inherited: Inherited) -> Result<Co
         (it.config_source == SET_ON_TOPIC || matters).then(|| (known.name.to_owned(), value.to_owned()))
     });
     Ok(copied.collect())
+}
+
+fn describe(names: impl IntoIterator<Item = StrBytes>) -> DescribeConfigsRequest {
+    let resource = |name| {
+        let resource = DescribeConfigsResource::default().with_resource_type(TOPIC_RESOURCE);
+        resource.with_resource_name(name).with_configuration_keys(None)
+    };
+    DescribeConfigsRequest::default().with_resources(names.into_iter().map(resource).collect())
+}
+
+/// Whether the source compacts a topic now.
+pub(super) async fn compacts(source: &mut Connection, name: StrBytes) -> Result<bool> {
+    let described =
+        source.call(&describe([name]), 1..=4).await?.results.pop().context("its configs are missing")?;
+    check(described.error_code).context("cannot read its configs")?;
+    let policy = described.configs.iter().find(|it| it.name.as_str() == "cleanup.policy");
+    Ok(policy.and_then(|it| it.value.as_deref()).is_some_and(|value| value.contains("compact")))
 }
 
 fn refused(refusal: Refusal) -> anyhow::Error {
@@ -114,32 +131,33 @@ async fn follow(
     Ok(())
 }
 
-/// Follows some topics, or all that the mirror selects. The inner error concerns single topics.
+/// Follows some topics, or all that the mirror selects. Returns those for which it fails.
 pub(super) async fn copy(
     link: &Link,
     source: &mut Source<'_>,
     only: Option<Vec<StrBytes>>,
-) -> Result<Result<()>> {
-    let (mut wanted, mut outcome) = (Vec::new(), Ok(()));
+) -> Result<Failures> {
+    let mut wanted = Vec::new();
+    let mut failures = Failures::new();
     for (name, topic) in source.topics(only).await?.into_iter().filter(|(_, it)| it.error_code == 0) {
         match counterpart(link, &name).await? {
             Counterpart::Missing if link.selects(&name) => wanted.push((name, topic)),
             Counterpart::Mirror(_, mirror) if mirror.is_active() => wanted.push((name, topic)),
+            Counterpart::Blocked(reason) if link.selects(&name) => {
+                failures.insert(name.to_string(), reason.to_owned());
+            }
             _ => {}
         }
     }
     for some in wanted.chunks(DESCRIBED_MAX) {
-        let resource = |(name, _): &(StrBytes, _)| {
-            let resource = DescribeConfigsResource::default().with_resource_type(TOPIC_RESOURCE);
-            resource.with_resource_name(name.clone()).with_configuration_keys(None)
-        };
-        let request = DescribeConfigsRequest::default().with_resources(some.iter().map(resource).collect());
+        let request = describe(some.iter().map(|(name, _)| name.clone()));
         for described in source.ask(&request, 1..=4).await?.results {
-            if let Some((name, topic)) = some.iter().find(|(name, _)| *name == described.resource_name) {
-                outcome = outcome
-                    .and(follow(link, topic, &described).await.with_context(|| format!("topic {name}")));
+            if let Some((name, topic)) = some.iter().find(|(name, _)| *name == described.resource_name)
+                && let Err(error) = follow(link, topic, &described).await
+            {
+                failures.insert(name.to_string(), format!("{error:#}"));
             }
         }
     }
-    Ok(outcome)
+    Ok(failures)
 }

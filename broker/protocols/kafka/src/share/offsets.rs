@@ -89,7 +89,7 @@ async fn execute(core: &Arc<Core>, Call { partition, group, action }: Call) -> R
             let Some(index) = u64::try_from(offset).ok().filter(|it| *it <= end) else {
                 return Ok(Err(ResponseError::OffsetOutOfRange));
             };
-            cursor.move_to(index).await?;
+            cursor.following_retention().move_to(index).await?;
         }
     }
     Ok(Ok(None))

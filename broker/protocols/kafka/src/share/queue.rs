@@ -122,6 +122,30 @@ struct Poll {
     acquired: Acquired,
     /// The offsets of the latest batch.
     batch: Range<u64>,
+    attempts: AttemptLimit,
+    /// The most further records, once the poll has one that has failed often.
+    retries_left: Option<u64>,
+}
+
+/// A group's limit on deliveries. From half of it on, a record comes with fewer others, so that it does not use up their
+/// attempts.
+#[derive(Clone, Copy)]
+pub(crate) struct AttemptLimit(pub(crate) u32);
+
+impl AttemptLimit {
+    /// With a limit of 2, Kafka does not separate records either.
+    pub(crate) fn is_last(self, attempt: u32) -> bool {
+        self.0 > 2 && attempt >= self.0
+    }
+
+    /// The most records of a poll that starts with this attempt in a batch of this length. `None` if there is no such limit.
+    fn records_max(self, attempt: u32, batch_records: u64) -> Option<u64> {
+        if self.is_last(attempt) {
+            return Some(1);
+        }
+        let halvings = attempt.checked_sub(self.0.div_ceil(2).max(2)).filter(|count| *count > 0)?;
+        Some(batch_records.checked_shr(halvings).unwrap_or(0).max(1))
+    }
 }
 
 impl Sink for Poll {
@@ -131,7 +155,12 @@ impl Sink for Poll {
         index >= self.deleted_below
     }
 
-    fn takes(&self, index: u64) -> Option<bool> {
+    fn takes(&self, index: u64, attempt: u32) -> Option<bool> {
+        let first_attempt = self.acquired.runs.first().map_or(attempt, |(_, first)| *first);
+        let needs_own_poll = attempt > first_attempt && self.attempts.records_max(attempt, 1).is_some();
+        if needs_own_poll || self.retries_left == Some(0) {
+            return Some(false);
+        }
         match self.batch.contains(&index) {
             true => (!self.room.is_strict).then_some(true),
             false => (self.room.bytes == 0).then_some(false),
@@ -139,6 +168,10 @@ impl Sink for Poll {
     }
 
     fn deliver(&mut self, Receipt { index, attempt, .. }: Receipt, batch: Batch) {
+        if self.acquired.runs.is_empty() {
+            self.retries_left = self.attempts.records_max(attempt, batch.0.end - batch.0.start);
+        }
+        self.retries_left = self.retries_left.map(|left| left.saturating_sub(1));
         if self.batch != batch.0 {
             (self.batch, self.room.bytes) = (batch.0.clone(), self.room.bytes.saturating_sub(batch.1.len()));
             self.acquired.batches.push((batch.0.start, batch.1.clone()));
@@ -221,8 +254,16 @@ impl Holder {
         wait_ms: u64,
         settings: GroupSettings,
     ) {
-        let mut poll =
-            Poll { partition, results, room, deleted_below: 0, acquired: Acquired::default(), batch: 0..0 };
+        let mut poll = Poll {
+            partition,
+            results,
+            room,
+            deleted_below: 0,
+            acquired: Acquired::default(),
+            batch: 0..0,
+            attempts: AttemptLimit(settings.deliveries_max),
+            retries_left: None,
+        };
         self.run(move |work, id| {
             let (messages, lease_ms) =
                 (room.records.min(settings.locks_max.into()) as u32, Some(settings.lock_ms.into()));
@@ -334,6 +375,16 @@ mod tests {
         {
             assert!(!check(&[invalid]), "{invalid:?}");
         }
+    }
+
+    #[test]
+    fn polls_shrink_from_half_the_delivery_limit_on() {
+        let sizes = |limit| {
+            Vec::from_iter((1..=limit).map(|nth| AttemptLimit(limit).records_max(nth, 100).unwrap_or(100)))
+        };
+        assert_eq!(sizes(2), [100, 100]);
+        assert_eq!(sizes(5), [100, 100, 100, 50, 1]);
+        assert_eq!(sizes(10), [100, 100, 100, 100, 100, 50, 25, 12, 6, 1]);
     }
 
     #[test]

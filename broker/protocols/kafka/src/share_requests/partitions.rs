@@ -10,7 +10,7 @@ use crate::fetch::{RESPONSE_BYTES_MAX, WAIT_MAX};
 use crate::groups::state::limits::PARTITIONS_MAX;
 use crate::partition_error;
 use crate::refusal::Refusal;
-use crate::share::queue::{Acquired, Holder, Partition, Room};
+use crate::share::queue::{Acquired, AttemptLimit, Holder, Partition, Room};
 use crate::share::registry::ShareGroup;
 use crate::wire::messages::{OPENING_EPOCH, ShareFetchRequest};
 use futures::StreamExt as _;
@@ -121,7 +121,7 @@ impl Partitions {
         name: &TopicName,
     ) -> Result<IndexedCursor, OpenError> {
         topic.adopt(&cx.session).await?;
-        let cursor = Logs(&cx.session).cursor(name, self.name.clone()).await?;
+        let cursor = Logs(&cx.session).cursor(name, self.name.clone()).await?.following_retention();
         // The coordinator must know every subscription, so that it is deleted with the group.
         let configs = cx.shared.groups.configs(&cx.namespace, self.name.as_str(), Some(&topic.name)).await?;
         let settings =
@@ -200,6 +200,7 @@ impl Partitions {
             room,
             answer,
             has_failed: open.len() < self.fetched.len(),
+            has_last_attempt: false,
         };
         for partition in &open {
             if fetch.has_room() {
@@ -250,6 +251,7 @@ struct Fetch<'a> {
     room: Room,
     answer: &'a mut Answer,
     has_failed: bool,
+    has_last_attempt: bool,
 }
 
 impl Fetch<'_> {
@@ -283,12 +285,31 @@ impl Fetch<'_> {
         }
     }
 
+    /// Returns the records of the other partitions, because one of them could make this last attempt fail.
+    fn keep_only(&mut self, partition: Partition, last_attempt: Acquired) {
+        for (other, answer) in
+            self.answer.partitions.iter_mut().filter(|(_, it)| !it.acquired.runs.is_empty())
+        {
+            self.holders[other].0.put_back(answer.acquired.truncate(0));
+        }
+        let answer = self.answer.partitions.entry(partition).or_default();
+        answer.acquired = last_attempt;
+        answer.refusal = None;
+        self.room.records = 0;
+        self.has_last_attempt = true;
+    }
+
     fn add(&mut self, (partition, mut acquired): (Partition, Acquired)) {
         let holder = &self.holders[&partition].0;
         let refusal = match acquired.read_error.take() {
             _ if holder.is_closed() => Some(ResponseError::NotLeaderOrFollower.into()),
             error => error.map(|it| Refusal::new(ResponseError::KafkaStorageError, it)),
         };
+        let limit = AttemptLimit(self.settings.deliveries_max);
+        let is_last_attempt = acquired.runs.first().is_some_and(|(_, attempt)| limit.is_last(*attempt));
+        if is_last_attempt && !self.has_last_attempt {
+            return self.keep_only(partition, acquired);
+        }
         // Several partitions may have answered at once.
         let allowed = if self.has_room() { self.room.records } else { 0 };
         if acquired.records() > allowed && (allowed == 0 || self.room.is_strict) {

@@ -220,7 +220,9 @@ fn plan(
         Flow::Publish { id, message } => (id, message),
     };
     let publish = Publish { id, qos: message.qos, sequence: None };
-    let allowed = publishing::check(cx, permission, &message);
+    // A dropped message is answered like a stored one.
+    let allowed = publishing::check(cx, permission, &message)
+        .map_err(|reason| if publishing::drops(cx, &message, reason) { Reason::Success } else { reason });
     let decided = |publish, reason| Step::Confirm(Confirm::Decided(publish, reason));
     let Some(session) = session.filter(|_| publish.qos == 2) else {
         return Ok(Some(

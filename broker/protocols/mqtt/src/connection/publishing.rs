@@ -9,6 +9,7 @@ use super::context::Context;
 use crate::log::{Once, Settings, topic_of};
 use crate::message::{Ends, Message};
 use crate::names::{DELAYED_PREFIX, is_broker_only, split_delay};
+use crate::packet::Version;
 use crate::reason::Reason;
 use crate::shard::{Publishing, Write};
 use crate::state::Will;
@@ -39,6 +40,17 @@ pub(super) fn check(cx: &Context, permission: &Publishing, message: &Message) ->
     }
     permission.check(name)?;
     Reason::InvalidPayloadFormat.unless(!message.is_utf8 || str::from_utf8(&message.payload).is_ok())
+}
+
+/// Whether a refused message is dropped without telling its client, which would repeat it after every reconnect.
+/// It is then counted and logged.
+pub(super) fn drops(cx: &Context, message: &Message, reason: Reason) -> bool {
+    let can_be_told = cx.connect.version == Version::V5 && message.qos > 0;
+    let is_dropped = reason == Reason::NotAuthorized && !can_be_told && cx.log.settings().drops_denied;
+    if is_dropped {
+        cx.shard.deps.report_denied(cx.shard.namespace(), &cx.connect.client_id, &message.topic);
+    }
+    is_dropped
 }
 
 fn delay(cx: &Context, (secs, name): (u32, &str), message: &Message, once: Option<Once>) -> Write {

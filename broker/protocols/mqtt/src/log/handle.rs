@@ -240,7 +240,11 @@ impl Log {
     /// Where the queued messages of a partition start.
     pub(crate) async fn floor(&self, partition: u32) -> Result<Floor, LogError> {
         let response = self.reader(partition)?.ask(Request::Fetch { indexes: Vec::new() }).await?;
-        Ok(Floor { index: response.next, time_ms: response.expired_ms })
+        Ok(Floor {
+            index: response.next,
+            time_ms: response.expired_ms,
+            message_bytes: response.message_bytes,
+        })
     }
 
     /// Durably replaces a shard's hold, unless a later call has done so, and returns the partition's end.

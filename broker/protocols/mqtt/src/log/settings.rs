@@ -14,6 +14,8 @@ pub(crate) struct Settings {
     pub(crate) has_events: Option<bool>,
     /// Whether a connection's messages keep their order across topic names.
     pub(crate) is_ordered: bool,
+    /// Whether a denied publish is dropped where it would otherwise disconnect its client.
+    pub(crate) drops_denied: bool,
     pub(super) is_bridged: bool,
 }
 
@@ -27,6 +29,7 @@ impl Settings {
             has_extensions,
             has_events: if has_extensions { flag(EVENTS_PROPERTY) } else { Some(false) },
             is_ordered: is_supported && policies.properties.get("mqtt.order").is_none_or(|it| it != "topic"),
+            drops_denied: flag("mqtt.drop-denied-publishes") == Some(true),
             is_bridged: is_bridged(policies),
         }
     }

@@ -90,6 +90,8 @@ pub(crate) struct Floor {
     pub(crate) index: u64,
     /// Messages that arrived before this time have expired.
     pub(crate) time_ms: u64,
+    /// The average size of the messages from `index` on.
+    pub(crate) message_bytes: u64,
 }
 
 /// Some of the retained messages that match a filter, in the order of their names.

@@ -82,6 +82,9 @@ pub(super) struct Response {
     /// For a fetch without indexes, the time of arrival before which messages have expired.
     #[prost(uint64, tag = "4")]
     pub(super) expired_ms: u64,
+    /// For a fetch without indexes, the average size of the messages from `next` on.
+    #[prost(uint64, tag = "5")]
+    pub(super) message_bytes: u64,
 }
 
 impl Response {

@@ -34,6 +34,7 @@ pub(crate) struct Deps {
     rng: Mutex<Rng>,
     started: Mono,
     warnings: LogLimiter,
+    denials: LogLimiter,
     refusals: LogLimiter,
     /// A separate limit, so that unauthenticated clients cannot use up the log lines of authenticated ones.
     refusals_before_login: LogLimiter,
@@ -51,6 +52,7 @@ impl Deps {
             rng: Mutex::new(Rng::from_system()),
             started: core.clock().mono(),
             warnings: LogLimiter::default(),
+            denials: LogLimiter::with_burst(10),
             refusals: LogLimiter::with_burst(REFUSALS_LOGGED_MAX),
             refusals_before_login: LogLimiter::with_burst(REFUSALS_LOGGED_MAX),
         }
@@ -72,6 +74,15 @@ impl Deps {
     pub(crate) fn warn(&self, namespace: &NamespaceName, error: &dyn std::fmt::Display) {
         if let Some(suppressed) = self.warnings.admit(self.core.clock().mono()) {
             tracing::warn!(%namespace, error = ?error.to_string(), suppressed, "an MQTT operation failed");
+        }
+    }
+
+    /// Counts and logs a denied publish that is dropped.
+    pub(crate) fn report_denied(&self, namespace: &NamespaceName, client_id: &str, topic: &str) {
+        self.metrics.refused.add(1);
+        self.metrics.denied.add(1);
+        if let Some(suppressed) = self.denials.admit(self.core.clock().mono()) {
+            tracing::warn!(%namespace, ?client_id, ?topic, suppressed, "dropped an MQTT message that its client may not publish");
         }
     }
 

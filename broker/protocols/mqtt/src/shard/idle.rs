@@ -16,7 +16,8 @@ pub(super) fn check(shard: &Coordinator) -> Option<Idle<usize>> {
     if deps.logs.has_appends(shard.namespace()) {
         return None;
     }
-    let (has_log, hold_ms) = (deps.logs.exists(shard.namespace()), parking::hold_ms(shard));
+    let has_log = deps.logs.exists(shard.namespace());
+    let hold_ms = parking::limits(shard).time_ms;
     let (idle, _) = shard.maintain(|state| {
         state.flush();
         let reads = has_log && (state.is_bound() || state.uses_log());

@@ -2,7 +2,7 @@
 
 use super::coordinator::Coordinator;
 use crate::log::{Log, LogError};
-use crate::state::offline::{self, Dropped};
+use crate::state::offline::{self, Dropped, HoldLimits};
 use futures::future::try_join_all;
 use geminga_common::metadata::cluster_level::Level;
 use std::convert::Infallible;
@@ -16,6 +16,11 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(15);
 const LIST_READS_MAX: usize = 256;
 /// The namespace property that says how long an offline queue may hold the log.
 const HOLD_PROPERTY: &str = "mqtt.offline-hold-seconds";
+/// The one that says how many bytes of the log it may hold.
+const BYTES_PROPERTY: &str = "mqtt.offline-hold-bytes";
+/// The default in namespaces from cluster level 8 on. It spares a busy subscriber that only restarts.
+const DEFAULT_BYTES: u64 = 10 << 30;
+const DEFAULT_GRACE_MS: u64 = 10 * 60 * 1000;
 /// How often the queues of a quiet log are checked during that time.
 pub(super) const CHECKS_PER_HOLD: u64 = 64;
 
@@ -25,8 +30,9 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
         let below = shard.with_log(log, |state| state.parked.latest())?;
         let seen = shard.uses.count();
         sleep(INTERVAL).await;
-        let hold_ms = hold_ms(shard);
-        let round = (below, shard.deps.now_ms() / (hold_ms / CHECKS_PER_HOLD).max(1));
+        let limits = limits(shard);
+        let hold_ms = limits.time_ms;
+        let round = (below, shard.deps.now_ms() / (hold_ms / CHECKS_PER_HOLD).max(1), limits);
         if handled.as_ref() == Some(&round) {
             // A change of the namespace counts as a use.
             if shard.maintain(|state| state.parked.latest()).0 == round.0 {
@@ -43,7 +49,7 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
         let mut is_complete = true;
         if shard.with(|state| state.needs_parking(&round.0)) {
             is_complete = list_overflows(shard, log).await?;
-            while !park(shard, log, &round.0, hold_ms).await?
+            while !park(shard, log, &round.0, limits).await?
                 && report(shard, shard.with_log(log, offline::make_room)?)
             {}
         }
@@ -51,21 +57,31 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
     }
 }
 
-pub(super) fn hold_ms(shard: &Coordinator) -> u64 {
+pub(super) fn limits(shard: &Coordinator) -> HoldLimits {
     let Some(policies) = shard.deps.core.catalog().policies(shard.namespace()) else {
-        return u64::MAX;
+        return HoldLimits::NONE;
     };
-    parse_hold_ms(policies.properties.get(HOLD_PROPERTY).map(String::as_str)).unwrap_or_else(|error| {
-        shard.deps.warn(shard.namespace(), &format!("invalid property {HOLD_PROPERTY}: {error}"));
-        // A typing error must drop no message.
-        u64::MAX
-    })
+    let limit = |name: &str| {
+        let limit = parse_limit(policies.properties.get(name)?).unwrap_or_else(|error| {
+            shard.deps.warn(shard.namespace(), &format!("invalid property {name}: {error}"));
+            // A typing error must drop no message.
+            u64::MAX
+        });
+        Some(limit)
+    };
+    let time_ms = limit(HOLD_PROPERTY).map_or(u64::MAX, |seconds| seconds.saturating_mul(1000));
+    match limit(BYTES_PROPERTY) {
+        Some(bytes) => HoldLimits { time_ms, bytes, grace_ms: 0 },
+        None if policies.bounds_sessions => {
+            HoldLimits { time_ms, bytes: DEFAULT_BYTES, grace_ms: DEFAULT_GRACE_MS }
+        }
+        None => HoldLimits { time_ms, ..HoldLimits::NONE },
+    }
 }
 
-/// A missing or negative value sets no limit.
-fn parse_hold_ms(property: Option<&str>) -> Result<u64, ParseIntError> {
-    let seconds: i64 = property.map_or(Ok(-1), str::parse)?;
-    Ok(u64::try_from(seconds).map_or(u64::MAX, |it| it.saturating_mul(1000)))
+/// A negative value sets no limit.
+fn parse_limit(property: &str) -> Result<u64, ParseIntError> {
+    Ok(u64::try_from(property.parse::<i64>()?).unwrap_or(u64::MAX))
 }
 
 /// Lets parking continue after a load without new messages, which a quota may block until the log is freed.
@@ -94,12 +110,12 @@ async fn list_overflows(shard: &Coordinator, log: &Log) -> Result<bool, LogError
 }
 
 /// Returns whether there was enough room.
-async fn park(shard: &Coordinator, log: &Log, below: &[u64], hold_ms: u64) -> Result<bool, LogError> {
+async fn park(shard: &Coordinator, log: &Log, below: &[u64], limits: HoldLimits) -> Result<bool, LogError> {
     let floors = try_join_all((0..log.partitions()).map(|partition| log.floor(partition))).await?;
     // A TTL is the administrator's own limit.
-    let hold_ms = if floors.iter().any(|floor| floor.time_ms > 0) { u64::MAX } else { hold_ms };
+    let limits = if floors.iter().any(|floor| floor.time_ms > 0) { HoldLimits::NONE } else { limits };
     let (mut plans, dropped) =
-        shard.with_log(log, |state| state.plan_parking(below, &floors, hold_ms, shard.deps.now_ms()))?;
+        shard.with_log(log, |state| state.plan_parking(below, &floors, limits, shard.deps.now_ms()))?;
     report(shard, dropped);
     // Otherwise a busy partition could always take the room first.
     plans.sort_by_key(|plan| !plan.is_overdue);
@@ -127,7 +143,7 @@ fn report(shard: &Coordinator, dropped: Dropped) -> bool {
         tracing::warn!(
             namespace = %shard.namespace(), ?subscriber,
             "the queue of an offline MQTT subscriber is full, and its newer messages are dropped. \
-             To keep such messages, raise or remove the namespace property {HOLD_PROPERTY}."
+             To keep such messages, raise the namespace property {HOLD_PROPERTY} or {BYTES_PROPERTY}."
         );
     }
     dropped.messages > 0
@@ -138,8 +154,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_property_limits_how_long_a_queue_is_kept() {
-        let holds = [None, Some("-1"), Some("0"), Some("60"), Some("7d")].map(|it| parse_hold_ms(it).ok());
-        assert_eq!(holds, [Some(u64::MAX), Some(u64::MAX), Some(0), Some(60_000), None]);
+    fn a_negative_property_sets_no_limit() {
+        let limits = ["-1", "0", "60", "7d"].map(|it| parse_limit(it).ok());
+        assert_eq!(limits, [Some(u64::MAX), Some(0), Some(60), None]);
     }
 }

@@ -4,7 +4,7 @@
 //! an overflow range of the log that must be matched again. The state is therefore bounded, but the backlog is not.
 
 use super::rows::{BacklogRow, PartitionRow, index_of};
-use crate::log::{Batch, Stored};
+use crate::log::{Batch, Floor, Stored};
 use crate::packet::encode::Envelope;
 use roaring::RoaringTreemap;
 use std::collections::VecDeque;
@@ -85,6 +85,8 @@ pub(super) struct Backlog {
 
     /// Its clients have been offline for so long that it may no longer hold the log.
     pub(super) is_abandoned: bool,
+    /// It is abandoned because it has held too much of the log. That lasts until a client connects.
+    pub(super) is_oversized: bool,
     /// Messages were dropped since it was abandoned, so no further ones are listed.
     pub(super) is_full: bool,
 }
@@ -100,7 +102,9 @@ impl Backlog {
 
     pub(super) fn connect(&mut self, live_from: Vec<u64>) {
         self.live_from.get_or_insert(live_from);
-        (self.is_abandoned, self.is_full) = (false, false);
+        self.is_abandoned = false;
+        self.is_oversized = false;
+        self.is_full = false;
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -192,6 +196,16 @@ impl Backlog {
 
     fn first_unloaded(&self) -> impl Iterator<Item = Position> {
         (0..).zip(&self.partitions).filter_map(|(number, it)| Some((number, it.first_unloaded()?)))
+    }
+
+    /// About the bytes of the log that it keeps, up to the indexes `ends`. Messages below a floor are parked.
+    pub(super) fn held_bytes(&self, floors: &[Floor], ends: &[u64]) -> u64 {
+        let held = |((partition, floor), end): ((&Partition, &Floor), &u64)| {
+            let parked = floor.index.checked_sub(1).map_or(0, |last| partition.listed.rank(last));
+            let first = partition.listed.select(parked).or(partition.overflow_from)?;
+            Some(end.saturating_sub(first.max(floor.index)).saturating_mul(floor.message_bytes))
+        };
+        self.partitions.iter().zip(floors).zip(ends).filter_map(held).sum()
     }
 
     /// Positions that include the oldest message of each partition.

@@ -1,11 +1,12 @@
 //! Prepares the queues of offline sessions and groups for parking.
 //!
-//! A queue is abandoned when its clients have been offline for longer than the namespace allows. It then keeps only
-//! the messages that can be parked, oldest first. No other queue loses a message here.
+//! A queue is abandoned when its clients have been offline for longer than the namespace allows, or it holds more of
+//! the log than that allows. It then keeps only the messages that can be parked, oldest first. No other queue loses a message here.
 
 use super::backlog::{Backlog, Fetched, Position, Wanted};
 use super::parked::BYTES_MAX;
 use super::shard::ShardState;
+use crate::log::Floor;
 use roaring::RoaringTreemap;
 use std::collections::{HashMap, HashSet};
 
@@ -13,6 +14,19 @@ use std::collections::{HashMap, HashSet};
 const KEPT_BYTES: usize = BYTES_MAX / 4 * 3;
 /// About the size of an index in a backlog's row.
 const INDEX_BYTES: usize = 2;
+
+/// What an offline queue may hold of the log. `u64::MAX` is no limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HoldLimits {
+    pub(crate) time_ms: u64,
+    pub(crate) bytes: u64,
+    /// How long a queue may exceed `bytes` after its last client has left.
+    pub(crate) grace_ms: u64,
+}
+
+impl HoldLimits {
+    pub(crate) const NONE: Self = Self { time_ms: u64::MAX, bytes: u64::MAX, grace_ms: 0 };
+}
 
 /// The key of a session or a group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -74,11 +88,16 @@ pub(crate) fn list(state: &mut ShardState, queue: Queue, fetched: Fetched) -> Op
     Some(())
 }
 
-/// Finds the queues that have been offline for `hold_ms`, and drops the messages that they cannot list.
-pub(crate) fn abandon(state: &mut ShardState, hold_ms: u64, now_ms: u64) -> Dropped {
+/// Finds the queues that exceed a limit, and drops the messages that they cannot list.
+pub(crate) fn abandon(state: &mut ShardState, floors: &[Floor], limits: HoldLimits, now_ms: u64) -> Dropped {
     let start_ms = *state.progress.parking_since_ms.get_or_insert(now_ms);
+    let ends = state.progress.positions.clone();
     let mark = |since_ms: Option<u64>, backlog: &mut Backlog| {
-        backlog.is_abandoned = since_ms.is_some_and(|ms| now_ms.saturating_sub(ms.max(start_ms)) >= hold_ms);
+        let offline_ms = since_ms.map(|ms| now_ms.saturating_sub(ms.max(start_ms)));
+        let is_bounded = limits.bytes < u64::MAX && offline_ms >= Some(limits.grace_ms);
+        backlog.is_oversized =
+            is_bounded && (backlog.is_oversized || backlog.held_bytes(floors, &ends) > limits.bytes);
+        backlog.is_abandoned = backlog.is_oversized || offline_ms >= Some(limits.time_ms);
         backlog.is_full &= backlog.is_abandoned;
     };
     state.sessions.by_key.values_mut().for_each(|it| mark(it.disconnected_ms, &mut it.backlog));

@@ -4,7 +4,7 @@
 //! next owner matches again from the stored positions, and each backlog ignores the messages that it has seen.
 
 use super::backlog::{Backlog, Position};
-use super::offline::{self, Dropped};
+use super::offline::{self, Dropped, HoldLimits};
 use super::parked::Plan;
 use super::rows::{self, ProgressRow, SessionRow, Will, decode, index_of};
 use super::shard::ShardState;
@@ -213,11 +213,11 @@ impl ShardState {
         &mut self,
         below: &[u64],
         floors: &[Floor],
-        hold_ms: u64,
+        limits: HoldLimits,
         now_ms: u64,
     ) -> (Vec<Plan>, Dropped) {
         self.apply_floors(&Page { from: String::new(), limit: usize::MAX, filter: None }, floors);
-        let dropped = offline::abandon(self, hold_ms, now_ms);
+        let dropped = offline::abandon(self, floors, limits, now_ms);
         // A parked message is deleted only after the rows that refer to it.
         self.checkpoint();
         let plan = |(partition, floor): (u32, &Floor)| {

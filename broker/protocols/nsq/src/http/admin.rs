@@ -3,22 +3,9 @@
 use super::call::{Call, Reply};
 use crate::error::HttpError;
 use crate::names::Name;
-use futures::future::BoxFuture;
-use geminga_broker_core::Session;
+use geminga_broker_core::topic_changes::TopicChanges;
 use geminga_broker_lease::Start;
-use geminga_common::names::TopicName;
 use hyper::StatusCode;
-
-/// Deletes topics as the REST API does, with its authorization.
-pub trait TopicDeleter: Send + Sync {
-    /// Deletes a topic, even if clients are connected. An error has the HTTP status and the reason.
-    fn delete<'a>(
-        &'a self,
-        session: &'a Session,
-        topic: &'a TopicName,
-        is_partitioned: bool,
-    ) -> BoxFuture<'a, Result<(), (u16, String)>>;
-}
 
 #[derive(Clone, Copy)]
 pub(super) enum Change {
@@ -52,7 +39,7 @@ pub(super) async fn apply(
     call: Call<'_>,
     path: &str,
     change: Change,
-    deleter: &dyn TopicDeleter,
+    deleter: &dyn TopicChanges,
 ) -> Result<Reply, HttpError> {
     let audit = |topic: &Name, rest: &str| {
         call.session
@@ -78,7 +65,7 @@ async fn change_topic(
     call: Call<'_>,
     name: &Name,
     action: Action,
-    deleter: &dyn TopicDeleter,
+    deleter: &dyn TopicChanges,
 ) -> Result<(), HttpError> {
     let topic = call.cx.topic(call.session, name).await?;
     match action {

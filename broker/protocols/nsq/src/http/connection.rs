@@ -1,6 +1,6 @@
 //! Authenticates and routes the requests of one HTTP connection.
 
-use super::admin::{self, Action, Change, TopicDeleter};
+use super::admin::{self, Action, Change};
 use super::call::{Call, Reply};
 use super::publish::Producer;
 use super::{lookup, stats};
@@ -10,6 +10,7 @@ use crate::secret::{NO_SECRET, credentials};
 use bytes::Bytes;
 use geminga_broker_auth::Credentials;
 use geminga_broker_core::session::WatchedLogin;
+use geminga_broker_core::topic_changes::TopicChanges;
 use geminga_common::http::HEAD_TIMEOUT;
 use geminga_common::tls::{PeerCertificate, Stream};
 use http_body_util::Full;
@@ -69,13 +70,13 @@ struct Caller<'a> {
 
 struct Connection<'a> {
     cx: Context<'a>,
-    deleter: &'a dyn TopicDeleter,
+    deleter: &'a dyn TopicChanges,
     certificate: Option<PeerCertificate>,
     caller: Option<Caller<'a>>,
 }
 
 /// Serves one connection until it ends.
-pub(crate) async fn serve(cx: Context<'_>, stream: Stream, deleter: &dyn TopicDeleter) {
+pub(crate) async fn serve(cx: Context<'_>, stream: Stream, deleter: &dyn TopicChanges) {
     // Requests never overlap, but hyper shares its service.
     let connection =
         &Mutex::new(Connection { cx, deleter, certificate: stream.peer_certificate(), caller: None });

@@ -7,5 +7,4 @@ mod lookup;
 mod publish;
 mod stats;
 
-pub use admin::TopicDeleter;
 pub(crate) use connection::serve;

@@ -99,8 +99,17 @@ fn topic_text((name, stats): &(&Name, TopicStats)) -> String {
     let TopicStats { unclaimed, messages, paused, .. } = stats;
     let mut text = format!("[{}] depth: {unclaimed} msgs: {messages} paused: {paused}\n", name.as_str());
     for (name, channel) in &stats.subscriptions {
-        let SubscriptionStats { depth, in_flight, deferred, messages, released, expired, receivers, paused } =
-            channel;
+        let SubscriptionStats {
+            depth,
+            in_flight,
+            deferred,
+            messages,
+            released,
+            expired,
+            receivers,
+            paused,
+            ..
+        } = channel;
         text += &format!(
             "    [{name}] depth: {depth} inflt: {in_flight} def: {deferred} re-q: {released} timeout: {expired} \
              msgs: {messages} clients: {receivers} paused: {paused}\n"

@@ -152,7 +152,7 @@ impl Transport {
         let buffer = if self.codec.is_some() { &mut self.compressed_input } else { &mut self.input };
         buffer.reserve((2 * self.last_read).clamp(READ_MIN, READ_MAX));
         self.last_read = ready!(pin!(self.stream.read_buf(buffer)).poll(task))?;
-        self.meter.received(self.last_read);
+        self.meter.received(&buffer[buffer.len() - self.last_read..]);
         Poll::Ready(if self.last_read == 0 { Err(Closed::ByClient) } else { Ok(()) })
     }
 }

@@ -10,7 +10,7 @@ use reqwest::ClientBuilder;
 use std::path::Path;
 
 fn read(path: &Path) -> Result<Vec<u8>, Stall> {
-    File::read(path).map(|file| file.bytes).map_err(|error| Misconfigured.with(error))
+    File::read(path).map(|file| file.utf8().into_owned()).map_err(|error| Misconfigured.with(error))
 }
 
 pub(super) fn token(login: &Login) -> Result<Option<String>, Stall> {

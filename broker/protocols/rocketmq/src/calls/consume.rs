@@ -127,11 +127,21 @@ async fn poll_live(
         let dead: Vec<_> =
             live.extract_if(.., |it| it.receipt.attempt > group.settings.max_attempts).collect();
         let moved = join_all(dead.into_iter().map(|it| dead_letter(client, topic, group, it))).await;
+        group
+            .subscription
+            .return_unseen(separate_last_attempt(&mut live, group.settings.max_attempts).iter());
         if !live.is_empty() || moved.is_empty() || Instant::now() >= until {
             return Ok((live, leased_ms));
         }
         moved.into_iter().collect::<Result<(), _>>()?;
     }
+}
+
+/// Leaves a last attempt alone in its response, or for a later one, so that no other message makes it fail. Returns the
+/// messages that it has removed.
+fn separate_last_attempt(live: &mut Vec<Delivery>, max_attempts: u32) -> Vec<Delivery> {
+    let last = live.iter().position(|it| max_attempts > 2 && it.receipt.attempt == max_attempts);
+    last.map(|nth| live.split_off(nth.max(1))).unwrap_or_default()
 }
 
 /// Acknowledges the message only when its copy is durable. After a failure it returns when its lease ends.

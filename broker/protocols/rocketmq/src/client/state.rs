@@ -149,7 +149,7 @@ impl Client {
         group: Option<&Resource>,
     ) -> Result<(Arc<OpenTopic>, Arc<Group>), Status> {
         let topic = self.topic(topic)?;
-        let group = topic.group(group.map_or("", |it| &it.name)).await?;
+        let group = topic.group(&self.deps.core, group.map_or("", |it| &it.name)).await?;
         Ok((topic, group))
     }
 

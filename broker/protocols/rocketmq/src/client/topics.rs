@@ -2,12 +2,12 @@
 
 use super::bursts::Bursts;
 use crate::names;
-use crate::settings::{GroupSettings, TopicSettings};
+use crate::settings::{self, CONSUME, GroupSettings, TopicSettings};
 use crate::timers::TimerWriter;
-use crate::wire::{Resource, Status};
-use geminga_broker_core::Session;
+use crate::wire::{Code, Resource, Status};
 use geminga_broker_core::quota::Arrival;
 use geminga_broker_core::topic::Client;
+use geminga_broker_core::{Core, Session};
 use geminga_broker_lease::{
     LeaseError, Message, PublishOptions, Published, Publisher, Reader, Start, SubscribeOptions, Subscription,
     Topic,
@@ -168,22 +168,33 @@ impl OpenTopic {
         published.await.map_err(|error| self.failed(error))
     }
 
-    pub(super) async fn group(&self, name: &str) -> Result<Arc<Group>, Status> {
+    pub(super) async fn group(&self, core: &Core, name: &str) -> Result<Arc<Group>, Status> {
         let mut groups = self.groups.lock().await;
         let old = match groups.iter().position(|it| it.name.as_str() == name) {
             Some(at) if Instant::now() < groups[at].expires => return Ok(groups[at].clone()),
             at => at.map(|at| groups.remove(at)),
         };
-        let group = Arc::new(Box::pin(self.open_group(names::group(name)?, old)).await?);
+        let group = Arc::new(Box::pin(self.open_group(core, names::group(name)?, old)).await?);
         groups.insert(0, group.clone());
         groups.truncate(GROUPS_MAX);
         Ok(group)
     }
 
-    async fn open_group(&self, name: SubscriptionName, old: Option<Arc<Group>>) -> Result<Group, Status> {
+    async fn open_group(
+        &self,
+        core: &Core,
+        name: SubscriptionName,
+        old: Option<Arc<Group>>,
+    ) -> Result<Group, Status> {
         let time_limit = if old.is_some() { REFRESH_TIMEOUT } else { Duration::MAX };
         let settings = match timeout(time_limit, self.handle.subscription_properties(&name)).await {
-            Ok(properties) => self.settings()?.group(&properties?.unwrap_or_default())?,
+            Ok(own) => {
+                let mut properties = settings::of_group(core, self.name.namespace(), name.as_str());
+                Code::Forbidden
+                    .unless(!settings::is_off(&properties, CONSUME), "the group's consumeEnable is false")?;
+                properties.extend(own?.unwrap_or_default());
+                self.settings()?.group(&properties)?
+            }
             Err(_) => old.as_ref().map(|old| old.settings.clone()).unwrap_or_default(),
         };
         let subscription = match old.filter(|old| old.settings.is_fifo == settings.is_fifo) {

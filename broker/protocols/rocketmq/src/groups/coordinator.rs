@@ -1,6 +1,6 @@
 //! Serves the streams of group members on the owner of their shard.
 
-use super::link::{Answer, Join, Notice, Request};
+use super::link::{Answer, Description, Event, Join, Notice, Request};
 use super::locks::Locks;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -10,7 +10,7 @@ use geminga_broker_core::table::Table;
 use geminga_broker_core::{Core, TopicError};
 use geminga_common::clock::Clock;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -18,15 +18,21 @@ use tokio::time::{Instant, sleep_until};
 /// After a move, the members have this long to return. A partial list would make some take the queues of the others.
 const RETURN_TIME: Duration = Duration::from_millis(1500);
 
+struct Member {
+    id: String,
+    description: Description,
+    notices: Sender<Notice>,
+}
+
 struct Group {
-    /// The client id of each stream, and the way to it.
-    members: BTreeMap<u64, (String, Sender<Notice>)>,
+    /// By stream.
+    members: BTreeMap<u64, Member>,
     complete_at: Instant,
 }
 
 impl Group {
     fn announce(&self) {
-        self.members.values().for_each(|(_, member)| member.send(Notice::MembersChanged));
+        self.members.values().for_each(|member| member.notices.send(Notice::MembersChanged));
     }
 }
 
@@ -55,7 +61,7 @@ impl Coordinator for GroupShard {
 
 impl GroupShard {
     /// Returns when to notify the member that the member list has changed.
-    fn join(&self, join: &Join, stream: u64, member: (String, Sender<Notice>)) -> Instant {
+    fn join(&self, join: &Join, stream: u64, member: Member) -> Instant {
         let (mut groups, now) = (self.groups.lock(), Instant::now());
         let complete_at = if join.is_return { now + RETURN_TIME } else { now };
         let group =
@@ -78,7 +84,7 @@ impl GroupShard {
         }
     }
 
-    fn members(&self, name: &str) -> Vec<String> {
+    fn members(&self, name: &str) -> Answer {
         let groups = self.groups.lock();
         let members = groups
             .get(name)
@@ -86,7 +92,20 @@ impl GroupShard {
             .into_iter()
             .flat_map(|it| it.members.values());
         // A client that has reconnected can have two streams.
-        BTreeSet::from_iter(members.map(|(id, _)| id.clone())).into_iter().collect()
+        let by_id = BTreeMap::from_iter(members.map(|it| (it.id.clone(), it.description.clone())));
+        let (members, descriptions) = by_id.into_iter().unzip();
+        Answer { members, descriptions, ..Answer::default() }
+    }
+
+    fn tell(&self, name: &str, event: &Event) -> Answer {
+        let groups = self.groups.lock();
+        let members = groups.get(name).into_iter().flat_map(|it| it.members.values());
+        let mut answer = Answer::default();
+        for member in members.filter(|it| it.notices.has_credit()) {
+            member.notices.send(Notice::Told(event.clone()));
+            answer.members.push(member.id.clone());
+        }
+        answer
     }
 
     async fn answer(&self, group: &str, request: Request) -> Option<Answer> {
@@ -94,7 +113,8 @@ impl GroupShard {
         let written = {
             let mut locks = self.locks.lock();
             match request {
-                Request::Members => return Some(Answer { members: self.members(group), ..answer }),
+                Request::Members => return Some(self.members(group)),
+                Request::Tell(event) => return Some(self.tell(group, &event)),
                 Request::Lock(client, mut queues) => {
                     if self.shard.is_full() {
                         changes = locks.expire(now);
@@ -134,8 +154,9 @@ impl Groups {
 
     async fn serve(self: Arc<Self>, join: Join, mut stream: Stream<Notice, (u64, Request)>) -> Option<()> {
         let (coordinator, id) = (self.table.local(&join.shard()).await.ok()?, self.core.next_id());
-        let mut announce_at =
-            join.member.clone().map(|it| coordinator.join(&join, id, (it, stream.sender.clone())));
+        let member =
+            |id| Member { id, description: join.description.clone(), notices: stream.sender.clone() };
+        let mut announce_at = join.member.clone().map(|it| coordinator.join(&join, id, member(it)));
         loop {
             let command = tokio::select! {
                 biased;

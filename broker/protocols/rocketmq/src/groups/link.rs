@@ -1,6 +1,7 @@
 //! The messages between a connection and the coordinator of a group. Add new fields and variants only at the end.
 
 use super::locks::Queue;
+use bytes::Bytes;
 use geminga_broker_core::rpc::{self, Channel, Kind, Message, Opening, Requests, RouteError};
 use geminga_broker_core::table::{ShardId, Table};
 use geminga_broker_core::{Core, Session, TopicError};
@@ -19,6 +20,35 @@ pub(super) struct Join {
     pub(super) member: Option<String>,
     /// The member had a stream before, so the others may be about to return too.
     pub(super) is_return: bool,
+    #[serde(default)]
+    pub(super) description: Description,
+}
+
+/// A member as `mqadmin` shows it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) address: String,
+    pub(crate) version: i32,
+    pub(crate) is_pulling: bool,
+    pub(crate) is_broadcasting: bool,
+}
+
+/// What a member is told.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Event {
+    MembersChanged,
+    /// An administrator has moved the group to these offsets of a topic's queues.
+    Reset(String, Vec<(u32, u64)>),
+    /// The fields and the body of a reply to the member's request.
+    Reply(Vec<(String, String)>, #[serde(skip)] Bytes),
+}
+
+impl Message for Event {
+    fn payloads(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
+        if let Self::Reply(_, body) = self {
+            visit(body);
+        }
+    }
 }
 
 impl Join {
@@ -33,6 +63,8 @@ pub(crate) enum Request {
     /// With the id of the client.
     Lock(String, Vec<Queue>),
     Unlock(String, Vec<Queue>),
+    /// Passes an event to all members. The answer lists those that it was sent to. It needs cluster level 8.
+    Tell(Event),
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -40,17 +72,33 @@ pub(crate) struct Answer {
     /// Empty while the members return after a move.
     pub(crate) members: Vec<String>,
     pub(crate) locked: Vec<Queue>,
+    /// One for each of `members`.
+    #[serde(default)]
+    pub(crate) descriptions: Vec<Description>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Notice {
     Answer(u64, Answer),
     MembersChanged,
+    Told(Event),
 }
 
-impl Message for Request {}
+impl Message for Request {
+    fn payloads(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
+        if let Self::Tell(event) = self {
+            event.payloads(visit);
+        }
+    }
+}
 
-impl Message for Notice {}
+impl Message for Notice {
+    fn payloads(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
+        if let Self::Told(event) = self {
+            event.payloads(visit);
+        }
+    }
+}
 
 impl Opening for Join {
     const KIND: Kind = Kind::RocketMqGroup;
@@ -58,10 +106,17 @@ impl Opening for Join {
     type Notice = Notice;
 }
 
-/// Called when a group's members have changed. It must not wait.
-type OnChange = Box<dyn Fn() + Send>;
+/// It must not wait.
+type OnEvent = Box<dyn Fn(Event) + Send>;
 
-struct State(Join, Option<OnChange>);
+/// A client that belongs to a group.
+pub(crate) struct Member {
+    pub(crate) id: String,
+    pub(crate) description: Description,
+    pub(crate) on_event: OnEvent,
+}
+
+struct State(Join, Option<OnEvent>);
 
 impl rpc::Client for State {
     type Router = Session;
@@ -88,7 +143,8 @@ impl rpc::Client for State {
                 .into_iter()
                 .zip([answer])
                 .for_each(|((_, reply), it)| drop(reply.send(it))),
-            Notice::MembersChanged => self.1.iter().for_each(|notify| notify()),
+            Notice::MembersChanged => self.1.iter().for_each(|notify| notify(Event::MembersChanged)),
+            Notice::Told(event) => self.1.iter().for_each(|notify| notify(event.clone())),
         }
         Ok(())
     }
@@ -109,11 +165,18 @@ impl GroupLink {
         core: &Arc<Core>,
         namespace: &NamespaceName,
         group: &str,
-        member: Option<(String, OnChange)>,
+        member: Option<Member>,
     ) -> Self {
-        let (member, on_change) = member.unzip();
-        let join = Join { namespace: namespace.clone(), group: group.to_owned(), member, is_return: false };
-        Self(Channel::new(Session::internal(core, namespace), join.shard().into(), State(join, on_change)))
+        let description = member.as_ref().map(|it| it.description.clone()).unwrap_or_default();
+        let (member, on_event) = member.map(|it| (it.id, it.on_event)).unzip();
+        let join = Join {
+            namespace: namespace.clone(),
+            group: group.to_owned(),
+            member,
+            is_return: false,
+            description,
+        };
+        Self(Channel::new(Session::internal(core, namespace), join.shard().into(), State(join, on_event)))
     }
 
     pub(crate) async fn call(&self, request: Request) -> Result<Answer, TopicError> {

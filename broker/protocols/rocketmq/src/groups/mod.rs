@@ -12,5 +12,5 @@ mod link;
 mod locks;
 
 pub(crate) use coordinator::Groups;
-pub(crate) use link::{Answer, GroupLink, Request};
+pub(crate) use link::{Answer, Description, Event, GroupLink, Member, Request};
 pub(crate) use locks::Queue;

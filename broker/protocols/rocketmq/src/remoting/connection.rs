@@ -1,6 +1,6 @@
 //! The event loop of a connection. All its requests run in its task, so responses that are ready together share one write.
 
-use super::context::Context;
+use super::context::{Context, Notice};
 use super::dispatch::{self, Response};
 use super::error::ResponseCode;
 use super::frame::{Command, Malformed, frame_size};
@@ -13,6 +13,7 @@ use bytes::{BufMut as _, BytesMut};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use geminga_broker_core::topic_changes::TopicChanges;
 use geminga_common::budget::{Budget, Permit};
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::tls::Stream;
@@ -40,8 +41,17 @@ const REFUSALS_MAX: u32 = 32;
 /// How long requests continue after their connection has ended. A client may close it right after a one-way request.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The check-backs, the budgets, and the broker's budget for clients that are not authenticated.
-type Shared = (Arc<CheckBack>, Budgets, Budget);
+/// The most requests to the client that wait for the connection. Their bodies are charged to its budget.
+const NOTICES_MAX: usize = 16 << 10;
+
+/// What a connection gets from its server.
+pub(crate) struct Shared {
+    pub(crate) check_back: Arc<CheckBack>,
+    pub(crate) budgets: Budgets,
+    /// The broker's budget for clients that are not authenticated.
+    pub(crate) anonymous: Budget,
+    pub(crate) topic_changes: Arc<dyn TopicChanges>,
+}
 
 struct Connection<'a> {
     context: &'a Context,
@@ -59,18 +69,20 @@ struct Connection<'a> {
 /// Serves a connection whose first byte is already read.
 pub(crate) async fn serve(
     peer: Peer,
-    (check_back, budgets, anonymous): Shared,
+    Shared { check_back, budgets, anonymous, topic_changes }: Shared,
     addresses: [SocketAddr; 2],
     (first, stream): (u8, Stream),
     permit: &ConnectionPermit,
 ) {
-    let ((notices, sent_notices), (checks, sent_checks)) = (mpsc::channel(64), mpsc::channel(1));
+    let (notices, sent_notices) = mpsc::channel(NOTICES_MAX);
+    let (checks, sent_checks) = mpsc::channel(1);
     let [remote, local] = addresses.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
     let (closed, (commits, callers)) = (peer.deps.core.tasks().token().child_token(), Default::default());
     let _ends_logins = closed.clone().drop_guard();
     let context = Context {
         peer,
         check_back,
+        topic_changes,
         remote: remote.to_string(),
         local,
         budget: budgets.connection,
@@ -104,7 +116,7 @@ impl Connection<'_> {
     async fn run(
         &mut self,
         stream: Stream,
-        (mut notices, mut checks): (mpsc::Receiver<Command>, mpsc::Receiver<Box<Check>>),
+        (mut notices, mut checks): (mpsc::Receiver<Notice>, mpsc::Receiver<Box<Check>>),
         budgets: [&Budget; 2],
         permit: &ConnectionPermit,
     ) -> Result<(), Malformed> {
@@ -152,7 +164,7 @@ impl Connection<'_> {
                     }
                     idle.as_mut().reset(Instant::now() + IDLE_INTERVAL);
                 }
-                Some(notice) = notices.recv(), if has_room => self.output.push(notice, None),
+                Some((notice, charge)) = notices.recv(), if has_room => self.output.push(notice, charge),
                 Some(check) = checks.recv(), if has_room => self.output.push(transactions::check_request(context, *check), None),
                 Some(charge) = async { Some(charging.as_mut()?.await) } => (self.arriving.1, charging) = (Some(charge), None),
                 read = reader.read_buf(&mut space), if may_read => if !matches!(read, Ok(1..)) { break },

@@ -5,13 +5,15 @@ use super::error::{Refusal, ResponseCode, Result};
 use super::frame::Command;
 use crate::calls::{Check, CheckBack, Registration};
 use crate::client::{Client, Kind, OpenTopic};
+use crate::groups::GroupLink;
 use crate::login::Peer;
 use crate::names;
 use crate::wire::{Resource, Status};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use geminga_broker_auth::{AccessKey, Credentials};
 use geminga_broker_core::session::WatchedLogin;
-use geminga_common::budget::Budget;
+use geminga_broker_core::topic_changes::TopicChanges;
+use geminga_common::budget::{Budget, Permit};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
@@ -35,6 +37,8 @@ pub(super) struct Caller {
     /// By group.
     pub(super) consumers: Mutex<HashMap<String, Arc<Consumer>>>,
     check_backs: OnceLock<Registration>,
+    /// The address of the replies to the caller's requests, and the link through which they arrive.
+    pub(super) inbox: tokio::sync::OnceCell<(String, GroupLink)>,
 }
 
 impl Caller {
@@ -47,7 +51,11 @@ impl Caller {
     }
 }
 
+/// A request to the client, with the charge for its body.
+pub(super) type Notice = (Command, Option<Permit>);
+
 pub(super) struct Context {
+    pub(super) topic_changes: Arc<dyn TopicChanges>,
     pub(super) peer: Peer,
     pub(super) check_back: Arc<CheckBack>,
     /// The client's address as messages store it.
@@ -56,7 +64,7 @@ pub(super) struct Context {
     /// For the messages of unsent responses.
     pub(super) budget: Budget,
     /// Takes requests to the client.
-    pub(super) notices: mpsc::Sender<Command>,
+    pub(super) notices: mpsc::Sender<Notice>,
     pub(super) checks: mpsc::Sender<Box<Check>>,
     /// Cancelled when the connection has ended, or must end.
     pub(super) closed: CancellationToken,
@@ -148,7 +156,8 @@ impl Context {
             }
         });
         let (identity, (consumers, check_backs)) = (identity.map(str::to_owned), Default::default());
-        let caller = Arc::new(Caller { identity, key, client, consumers, check_backs });
+        let caller =
+            Arc::new(Caller { identity, key, client, consumers, check_backs, inbox: Default::default() });
         self.callers.known.lock().push(caller.clone());
         Ok(caller)
     }

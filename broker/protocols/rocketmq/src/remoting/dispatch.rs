@@ -3,13 +3,14 @@
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::Command;
-use super::{members, offsets, pull, retries, send, topics, transactions};
+use super::{group_admin, members, offsets, pull, queries, replies, retries, send, topics, transactions};
 use crate::metrics::Counter;
 use futures::FutureExt as _;
 use geminga_common::budget::Permit;
 
 const SEND: i32 = 10;
 const PULL: i32 = 11;
+const QUERY_MESSAGE: i32 = 12;
 const QUERY_OFFSET: i32 = 14;
 const COMMIT_OFFSET: i32 = 15;
 const CREATE_TOPIC: i32 = 17;
@@ -26,8 +27,19 @@ const UNLOCK_QUEUES: i32 = 42;
 const CHECK_FILTER: i32 = 46;
 const ROUTE: i32 = 105;
 const CLUSTER: i32 = 106;
+const UPDATE_GROUP: i32 = 200;
+const GROUP_CONNECTIONS: i32 = 203;
+const LIST_TOPICS: i32 = 206;
+const GROUP_PROGRESS: i32 = 208;
+const DELETE_TOPIC: i32 = 215;
+const DELETE_ROUTE: i32 = 216;
+const RESET_OFFSETS: i32 = 222;
+const GROUPS_OF_TOPIC: i32 = 300;
 const SEND_V2: i32 = 310;
 const SEND_BATCH: i32 = 320;
+const REPLY: i32 = 324;
+const REPLY_V2: i32 = 325;
+const TOPIC_CONFIG: i32 = 351;
 const LITE_PULL: i32 = 361;
 const RECALL: i32 = 370;
 
@@ -57,7 +69,8 @@ pub(super) async fn run(cx: &Context, request: &Command) -> Response {
         result.as_ref().err().filter(|it| (request.code, it.0) != (ROUTE, ResponseCode::TopicNotFound))
     {
         cx.peer.deps.metrics.count(Counter::Errors, 1);
-        let is_unseen = request.is_one_way() || matches!(request.code, HEARTBEAT | SEND_BACK | ROUTE);
+        let is_unseen =
+            request.is_one_way() || matches!(request.code, HEARTBEAT | SEND_BACK | ROUTE | DELETE_TOPIC);
         // The gate logs missing permissions.
         if refusal.0 == ResponseCode::NotSupported || (is_unseen && refusal.0 != ResponseCode::NoPermission) {
             cx.warn(request.code, refusal);
@@ -95,6 +108,16 @@ async fn handle(
         ROUTE => topics::route(cx, caller, request).boxed(),
         CLUSTER => return Ok(topics::cluster(cx)),
         CREATE_TOPIC => topics::create(caller, request).boxed(),
+        DELETE_TOPIC | DELETE_ROUTE => topics::delete(cx, caller, request).boxed(),
+        LIST_TOPICS => topics::list(caller).boxed(),
+        TOPIC_CONFIG => topics::config(caller, request).boxed(),
+        REPLY | REPLY_V2 => replies::reply(cx, caller, request, request.code == REPLY).boxed(),
+        QUERY_MESSAGE => queries::by_key(cx, caller, request, charge).boxed(),
+        UPDATE_GROUP => group_admin::update(caller, request).boxed(),
+        GROUP_PROGRESS => group_admin::progress(cx, caller, request).boxed(),
+        GROUP_CONNECTIONS => group_admin::connections(caller, request).boxed(),
+        GROUPS_OF_TOPIC => group_admin::groups_of_topic(caller, request).boxed(),
+        RESET_OFFSETS => group_admin::reset(cx, caller, request).boxed(),
         code => return Err(ResponseCode::NotSupported.with(format!(" request type {code} not supported"))),
     };
     handler.await

@@ -22,13 +22,14 @@ pub(crate) enum ResponseCode {
     SubscriptionOutdated = 25,
     GroupNotFound = 26,
     InvalidParameter = 29,
+    ConsumerNotOnline = 206,
 }
 
 /// The code and the remark of a failed request.
 #[derive(PartialEq, Debug)]
 pub(crate) struct Refusal(pub(crate) ResponseCode, pub(crate) String);
 
-pub(crate) type Result<T> = std::result::Result<T, Refusal>;
+pub(crate) type Result<T, E = Refusal> = std::result::Result<T, E>;
 
 impl ResponseCode {
     pub(super) fn with(self, remark: impl Into<String>) -> Refusal {

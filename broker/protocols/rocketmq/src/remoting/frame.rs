@@ -169,6 +169,7 @@ struct JsonHeader {
     code: Option<i16>,
     opaque: i32,
     flag: i32,
+    version: i32,
     remark: Option<String>,
     ext_fields: Option<Fields>,
 }
@@ -193,6 +194,8 @@ pub(crate) struct Command {
     pub(crate) fields: Fields,
     pub(crate) remark: String,
     pub(crate) body: Bytes,
+    /// The release of the client that has sent it.
+    pub(crate) version: i32,
     id: i32,
     flags: i32,
     is_binary: bool,
@@ -221,7 +224,9 @@ pub(super) fn take_sized<'a>(input: &mut &'a [u8], length_bytes: usize) -> Optio
 }
 
 fn binary_header(mut input: &[u8]) -> Option<Command> {
-    let (code, _language_and_version) = (input.try_get_i16().ok()?.into(), input.split_off(..3)?);
+    let code = input.try_get_i16().ok()?.into();
+    let _language = input.try_get_u8().ok()?;
+    let version = input.try_get_i16().ok()?.into();
     let (id, flags) = (input.try_get_i32().ok()?, input.try_get_i32().ok()?);
     let remark = String::from_utf8_lossy(take_sized(&mut input, 4)?).into_owned();
     let mut rest = take_sized(&mut input, 4)?;
@@ -238,16 +243,17 @@ fn binary_header(mut input: &[u8]) -> Option<Command> {
         remark,
         id,
         flags,
+        version,
         is_binary: true,
         body: Bytes::new(),
     })
 }
 
 fn json_header(input: &[u8]) -> Option<Command> {
-    let JsonHeader { code, opaque: id, flag: flags, remark, ext_fields } =
+    let JsonHeader { code, opaque: id, flag: flags, version, remark, ext_fields } =
         serde_json::from_str(str::from_utf8(input).ok()?).ok()?;
     let (code, fields, remark) = (code?.into(), ext_fields.unwrap_or_default(), remark.unwrap_or_default());
-    Some(Command { code, fields, remark, id, flags, ..Command::default() })
+    Some(Command { code, fields, remark, id, flags, version, ..Command::default() })
 }
 
 impl Command {

@@ -1,12 +1,13 @@
 //! Heartbeats, the members of groups, and queue locks.
 
-use super::consumer::{Consumer, Membership, Subscription, selector};
+use super::consumer::{Consumer, Membership, Resets, Subscription, selector};
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::Command;
 use super::topics::{BROKER_NAME, ensure_for_group};
-use crate::groups::{Answer, GroupLink, Queue, Request};
+use crate::groups::{Answer, Description, Event, GroupLink, Member, Queue, Request};
 use crate::names;
+use crate::settings::{self, BROADCAST, CONSUME};
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_catalog::reserved::RETRY_PREFIX;
 use serde::Deserialize;
@@ -38,6 +39,11 @@ struct Group {
     group_name: String,
     #[serde(default)]
     subscription_data_set: Option<Vec<Subscribed>>,
+    /// Names, or in some clients numbers.
+    #[serde(default)]
+    consume_type: Value,
+    #[serde(default)]
+    message_model: Value,
 }
 
 #[derive(Deserialize)]
@@ -75,7 +81,7 @@ struct NamedQueue {
     queue_id: u32,
 }
 
-fn body<T: DeserializeOwned>(request: &Command) -> Result<T> {
+pub(super) fn body<T: DeserializeOwned>(request: &Command) -> Result<T> {
     ResponseCode::InvalidParameter.unless(request.body.len() <= BODY_BYTES_MAX, "the body exceeds 1 MiB")?;
     serde_json::from_slice(&request.body)
         .map_err(|error| ResponseCode::InvalidParameter.with(format!("invalid body: {error}")))
@@ -100,7 +106,16 @@ pub(super) async fn heartbeat(cx: &Context, caller: &Caller, request: &Command) 
         result = result.and(cx.add_producer(caller, &group.group_name));
     }
     for group in consumer_data_set.into_iter().flatten() {
-        result = result.and(join(cx, caller, &client_id, group).await);
+        let description = Description {
+            address: cx.remote.clone(),
+            version: request.version,
+            is_pulling: group.consume_type == "CONSUME_ACTIVELY",
+            is_broadcasting: group
+                .message_model
+                .as_str()
+                .is_some_and(|it| it.eq_ignore_ascii_case("BROADCASTING")),
+        };
+        result = result.and(join(cx, caller, &client_id, group, description).await);
     }
     // Only from a successful response does a client learn that the broker supports SQL filters.
     result.unwrap_or_else(|refusal| cx.warn(request.code, &refusal));
@@ -112,7 +127,8 @@ async fn join(
     cx: &Context,
     caller: &Caller,
     client_id: &str,
-    Group { group_name: group, subscription_data_set }: Group,
+    Group { group_name: group, subscription_data_set, .. }: Group,
+    description: Description,
 ) -> Result<()> {
     let (retry_topic, subscribed) =
         (format!("{RETRY_PREFIX}{group}"), subscription_data_set.unwrap_or_default());
@@ -129,19 +145,14 @@ async fn join(
         known.is_some() || caller.consumers.lock().len() < GROUPS_MAX,
         "a connection may have 1024 consumer groups",
     )?;
-    let membership = known.unwrap_or_else(|| {
-        let (notices, notice) =
-            (cx.notices.clone(), Command::one_way(MEMBERS_CHANGED).with("consumerGroup", &group));
-        // A client that misses this asks by itself within 20 s.
-        let notify = Box::new(move || drop(notices.try_send(notice.clone())));
-        let link = GroupLink::new(
-            &cx.peer.deps.core,
-            &caller.client.default_namespace,
-            &group,
-            Some((client_id.to_owned(), notify)),
-        );
-        Arc::new(Membership { link, client_id: client_id.to_owned(), is_orderly: false.into() })
-    });
+    let configured = settings::of_group(&cx.peer.deps.core, &caller.client.default_namespace, &group);
+    let refusal = if settings::is_off(&configured, CONSUME) {
+        Some("the group's consumeEnable is false")
+    } else {
+        let is_refused = description.is_broadcasting && settings::is_off(&configured, BROADCAST);
+        is_refused.then_some("the group's consumeBroadcastEnable is false")
+    };
+    let membership = known.unwrap_or_else(|| new_membership(cx, caller, &group, client_id, description));
     let subscription = |it: Subscribed| {
         let version =
             it.sub_version.as_i64().or_else(|| it.sub_version.as_str()?.parse().ok()).unwrap_or(i64::MAX);
@@ -149,11 +160,36 @@ async fn join(
         (it.topic, Subscription { version, selector })
     };
     let subscriptions = HashMap::from_iter(subscribed.into_iter().map(subscription));
-    caller.consumers.lock().insert(group, Arc::new(Consumer { membership, has_retries, subscriptions }));
+    caller
+        .consumers
+        .lock()
+        .insert(group, Arc::new(Consumer { membership, has_retries, refusal, subscriptions }));
     if has_retries {
         ensure_for_group(caller, &*caller.topic(&retry_topic)?, TopicOperation::Lookup).await?;
     }
     Ok(())
+}
+
+fn new_membership(
+    cx: &Context,
+    caller: &Caller,
+    group: &str,
+    client_id: &str,
+    description: Description,
+) -> Arc<Membership> {
+    let notices = cx.notices.clone();
+    let changed = Command::one_way(MEMBERS_CHANGED).with("consumerGroup", group);
+    let resets = Arc::<Resets>::default();
+    let received = resets.clone();
+    let on_event = Box::new(move |event| match event {
+        // A client that misses this asks by itself within 20 s.
+        Event::MembersChanged => drop(notices.try_send((changed.clone(), None))),
+        Event::Reset(topic, offsets) => received.add(topic, offsets),
+        Event::Reply(..) => {}
+    });
+    let member = Member { id: client_id.to_owned(), description, on_event };
+    let link = GroupLink::new(&cx.peer.deps.core, &caller.client.default_namespace, group, Some(member));
+    Arc::new(Membership { link, client_id: client_id.to_owned(), is_orderly: false.into(), resets })
 }
 
 pub(super) async fn unregister(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
@@ -163,7 +199,7 @@ pub(super) async fn unregister(cx: &Context, caller: &Caller, request: &Command)
     Ok(Command::default())
 }
 
-async fn call(caller: &Caller, group: &str, request: Request) -> Result<Answer> {
+pub(super) async fn call(caller: &Caller, group: &str, request: Request) -> Result<Answer> {
     let client = &caller.client;
     Ok(match caller.consumer(group).map(|it| it.membership.clone()) {
         Some(membership) => membership.link.call(request).await?,

@@ -7,7 +7,8 @@
 //! | `connection`, `output` | the event loop; unsent frames |
 //! | `context`, `consumer` | the callers of a connection, and their groups |
 //! | `dispatch` | selects the handler of a request |
-//! | `topics`, `send`, `transactions`, `pull`, `offsets`, `retries`, `members` | the handlers |
+//! | `topics`, `send`, `transactions`, `pull`, `offsets`, `retries`, `members`, `replies` | the handlers for applications |
+//! | `group_admin`, `queries` | the settings, progress and resets of groups; searches by key |
 
 mod connection;
 mod consumer;
@@ -15,15 +16,18 @@ mod context;
 mod dispatch;
 mod error;
 pub(crate) mod frame;
+mod group_admin;
 mod members;
 pub(crate) mod message;
 mod offsets;
 mod output;
 mod pull;
+mod queries;
 mod record;
+mod replies;
 mod retries;
 mod send;
 mod topics;
 mod transactions;
 
-pub(crate) use connection::serve;
+pub(crate) use connection::{Shared, serve};

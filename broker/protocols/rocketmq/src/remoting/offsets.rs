@@ -27,6 +27,8 @@ pub(super) async fn query(caller: &Caller, request: &Command) -> Result<Command>
     let group = request.fields.get("consumerGroup");
     names::group(group)?;
     let (topic, reader, queue) = open(caller, request, group).await?;
+    // A client asks when it takes a queue over, so the answer includes any reset.
+    caller.consumer(group).and_then(|it| it.membership.resets.take(&topic.resource.name, queue));
     let find = async {
         let committed = reader.handle.committed(queue).await?;
         if committed.is_some() || request.fields.get("setZeroIfNotFound") == "false" {
@@ -52,6 +54,9 @@ pub(super) async fn commit(cx: &Context, caller: &Caller, request: &Command) -> 
     let (_in_progress, group) = (cx.commits.read().await, request.fields.get("consumerGroup"));
     names::group(group)?;
     let (topic, reader, queue) = open(caller, request, group).await?;
+    if caller.consumer(group).is_some_and(|it| it.membership.resets.has(&topic.resource.name, queue)) {
+        return Ok(Command::default());
+    }
     // Clients send -1 for a queue of which they have read nothing.
     if let Ok(offset) = u64::try_from(request.fields.required::<i64>("commitOffset")?) {
         reader.handle.commit(queue, offset).await.map_err(|error| topic.failed(error))?;

@@ -72,6 +72,14 @@ async fn start(
     Ok(())
 }
 
+/// Makes the client continue at an offset that an administrator has chosen.
+async fn moved_to(topic: &OpenTopic, reader: &OpenReader, queue: u32, offset: u64) -> Result<Command> {
+    let bounds = reader.handle.bounds(queue).await.map_err(|error| topic.failed(error))?;
+    let mut response = Command::success().with("minOffset", bounds.start).with("maxOffset", bounds.end);
+    response.code = ResponseCode::OffsetMoved as i32;
+    Ok(response.with("nextBeginOffset", offset).with("suggestWhichBrokerId", 0))
+}
+
 pub(super) async fn pull(
     cx: &Context,
     caller: &Caller,
@@ -82,7 +90,15 @@ pub(super) async fn pull(
     let (topic, queue, consumer) =
         (caller.topic(fields.get("topic"))?, fields.required("queueId")?, caller.consumer(group));
     let (fetch, reader) = (fetch_of(fields, consumer.as_deref())?, topic.reader(group, true).await?);
-    let (from, has_retries) = (fetch.from, consumer.is_some_and(|it| it.has_retries));
+    if let Some(reason) = consumer.as_ref().and_then(|it| it.refusal) {
+        return Err(ResponseCode::NoPermission.with(reason));
+    }
+    let reset = || consumer.as_ref()?.membership.resets.take(&topic.resource.name, queue);
+    if let Some(offset) = reset() {
+        return Box::pin(moved_to(&topic, &reader, queue, offset)).await;
+    }
+    let from = fetch.from;
+    let has_retries = consumer.as_ref().is_some_and(|it| it.has_retries);
     if !reader.started.lock().contains(&queue) {
         Box::pin(start(
             caller,
@@ -96,6 +112,9 @@ pub(super) async fn pull(
     let Some(fetched) = cx.closed.run_until_cancelled(reader.handle.fetch(queue, fetch)).await else {
         return Ok(Command::default());
     };
+    if let Some(offset) = reset() {
+        return Box::pin(moved_to(&topic, &reader, queue, offset)).await;
+    }
     let Fetched { mut deliveries, next, first, end } = fetched.map_err(|error| topic.failed(error))?;
     if has_retries {
         let now_ms = caller.client.now_ms();

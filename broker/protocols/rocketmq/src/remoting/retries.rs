@@ -2,13 +2,15 @@
 
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
-use super::frame::Command;
+use super::frame::{Command, Fields};
 use super::message::{DELAY_LEVEL, REAL_QUEUE, level_ms, stored_name};
 use super::record::{Locator, OffsetId};
 use super::topics::ensure_for_group;
 use crate::calls::append_when_due;
 use crate::client::OpenTopic;
-use crate::message::{REAL_TOPIC, RECONSUMED, TYPE, identified, is_timed, number, property, set_property};
+use crate::message::{
+    ID, REAL_TOPIC, RECONSUMED, TYPE, identified, is_timed, number, property, set_property,
+};
 use crate::metrics::Counter;
 use crate::names;
 use crate::timers::Target;
@@ -41,27 +43,60 @@ fn set_default(message: &mut Message, name: &str, value: impl ToString) {
     }
 }
 
+async fn message_at(
+    source: &OpenTopic,
+    group: &str,
+    Locator { queue, index, .. }: Locator,
+) -> Result<Message> {
+    let reader = source.reader(group, false).await?;
+    let fetch = Fetch { from: index, messages_max: 1, ..Fetch::default() };
+    let mut fetched = reader.handle.fetch(queue, fetch).await.map_err(|error| source.failed(error))?;
+    let found = fetched.deliveries.pop().filter(|it| it.index == index);
+    found.map(identified).ok_or_else(|| ResponseCode::SystemError.with("no message has this offset"))
+}
+
+/// Finds the message that a client returns, and its topic. A listener may have changed the topic that the request names, so
+/// the message's id decides. After an error, the client sends the message to the retry topic itself.
+async fn returned(caller: &Caller, fields: &Fields, locator: Locator) -> Result<(Arc<OpenTopic>, Message)> {
+    let group = names::group(fields.get("group"))?;
+    let retry_topic = format!("{RETRY_PREFIX}{group}");
+    let named = fields.get("originTopic");
+    let consumer = caller.consumer(group.as_str());
+    let subscribed = consumer.iter().flat_map(|it| it.subscriptions.keys()).map(String::as_str);
+    let mut candidates: Vec<_> = subscribed.filter(|it| *it != retry_topic).collect();
+    let id = fields.get("originMsgId");
+    let is_certain = locator.is_retry || candidates == [named] || (id.is_empty() && candidates.len() == 1);
+    if locator.is_retry {
+        candidates = vec![&retry_topic];
+    } else if candidates.is_empty() || (!id.is_empty() && !candidates.contains(&named)) {
+        // The consumer may have unsubscribed while it held the message.
+        candidates.push(named);
+    }
+    candidates.sort_by_key(|it| *it != named);
+    let mut refusal = ResponseCode::SystemError.with("no topic of the group has this message at this offset");
+    for name in candidates {
+        let is_meant = |message: &Message| {
+            is_certain || if id.is_empty() { name == named } else { property(message, ID) == Some(id) }
+        };
+        let read = async {
+            let source = caller.topic(name)?;
+            message_at(&source, group.as_str(), locator).await.map(|message| (source, message))
+        };
+        match read.await {
+            Ok((source, message)) if is_meant(&message) => return Ok((source, message)),
+            Ok(_) => {}
+            Err(error) => refusal = error,
+        }
+    }
+    Err(refusal)
+}
+
 pub(super) async fn send_back(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
-    let (fields, group, offset) =
-        (&request.fields, request.fields.get("group"), request.fields.required("offset")?);
-    let (Locator { is_retry, queue, index }, level) =
-        (Locator::of_offset(offset), fields.required::<i32>("delayLevel")?);
-    let source = if is_retry {
-        caller.topic(&format!("{RETRY_PREFIX}{group}"))?
-    } else {
-        caller.topic(fields.get("originTopic"))?
-    };
-    let (reader, fetch) = (
-        source.reader(names::group(group)?.as_str(), false).await?,
-        Fetch { from: index, messages_max: 1, ..Fetch::default() },
-    );
-    let found =
-        reader.handle.fetch(queue, fetch).await.map_err(|error| source.failed(error))?.deliveries.pop();
-    let mut message = identified(
-        found
-            .filter(|it| it.index == index)
-            .ok_or_else(|| ResponseCode::SystemError.with("no message has this offset"))?,
-    );
+    let fields = &request.fields;
+    let group = fields.get("group");
+    let offset = fields.required("offset")?;
+    let level = fields.required::<i32>("delayLevel")?;
+    let (source, mut message) = returned(caller, fields, Locator::of_offset(offset)).await?;
     let reconsumed = number(&message, RECONSUMED);
     set_default(&mut message, "RETRY_TOPIC", &source.resource.name);
     set_default(&mut message, "ORIGIN_MESSAGE_ID", OffsetId(cx.local, offset));

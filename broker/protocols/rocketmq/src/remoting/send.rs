@@ -6,7 +6,7 @@ use super::frame::Command;
 use super::message::{REAL_QUEUE, Sent, apply_delay, from_batch};
 use super::record::{BODY_BYTES_MAX, Locator, OffsetId, REGION};
 use super::topics::{self, BROKER_NAME};
-use super::{retries, transactions};
+use super::{replies, retries, transactions};
 use crate::calls::{append_when_due, cancel};
 use crate::client::OpenTopic;
 use crate::message::{ID, is_timed, property, set_property};
@@ -26,6 +26,7 @@ const BURST_BYTES_MAX: usize = 32 << 10;
 struct Names {
     group: &'static str,
     topic: &'static str,
+    default_topic: &'static str,
     default_queues: &'static str,
     queue: &'static str,
     system_flags: &'static str,
@@ -40,6 +41,7 @@ struct Names {
 const LONG: Names = Names {
     group: "producerGroup",
     topic: "topic",
+    default_topic: "defaultTopic",
     default_queues: "defaultTopicQueueNums",
     queue: "queueId",
     system_flags: "sysFlag",
@@ -53,6 +55,7 @@ const LONG: Names = Names {
 const SHORT: Names = Names {
     group: "a",
     topic: "b",
+    default_topic: "c",
     default_queues: "d",
     queue: "e",
     system_flags: "f",
@@ -63,6 +66,27 @@ const SHORT: Names = Names {
     reconsumed_max: "l",
     is_batch: "m",
 };
+
+/// The fields of a reply that its recipient gets, with their long names.
+pub(super) fn reply_fields(request: &Command, has_long_names: bool) -> Vec<(String, String)> {
+    let list = |it: &Names| {
+        [
+            it.group,
+            it.topic,
+            it.default_topic,
+            it.default_queues,
+            it.queue,
+            it.system_flags,
+            it.born_ms,
+            it.flag,
+            it.properties,
+            it.reconsumed,
+        ]
+    };
+    let sent = list(if has_long_names { &LONG } else { &SHORT }).map(|name| request.fields.get(name));
+    let present = list(&LONG).into_iter().zip(sent).filter(|(_, value)| !value.is_empty());
+    present.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
 
 /// The offset message ids of a send, separated by commas.
 struct Ids(OffsetId, usize);
@@ -168,8 +192,13 @@ async fn send_to(
             fields.optional(names.reconsumed_max)?,
         ))
         .await?;
-    } else if !topic.has_publisher() {
-        Box::pin(topics::ensure(caller, &topic, assumed)).await?;
+    } else {
+        if !topic.has_publisher() {
+            Box::pin(topics::ensure(caller, &topic, assumed)).await?;
+        }
+        if replies::is_request(&messages[0]) {
+            Box::pin(replies::expect(cx, caller, &mut messages[0])).await?;
+        }
     }
     let (queue, count) = (queue_of(&topic, fields.required(names.queue)?, assumed).await?, messages.len());
     let mut response =

@@ -1,9 +1,11 @@
-//! The name server's routes, and the creation of topics. A queue is a partition.
+//! The name server's routes, and the creation and deletion of topics. A queue is a partition.
 
 use super::context::{Caller, Context};
 use super::error::{Refusal, ResponseCode, Result};
 use super::frame::Command;
+use super::replies;
 use crate::client::OpenTopic;
+use crate::names;
 use crate::settings::{APPEND_WHEN_DUE, MESSAGE_TYPE, Properties, TopicSettings};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::reserved::RETRY_PREFIX;
@@ -11,6 +13,7 @@ use geminga_broker_catalog::{NamespaceError, PartitionedTopicMetadata, Retention
 use geminga_broker_core::TopicError;
 use geminga_broker_core::session::Admin;
 use geminga_broker_lease::LeaseError;
+use geminga_common::names::TopicName;
 use serde_json::{Value, json};
 
 /// Clients tell queues apart by the broker's name, so all brokers have the same.
@@ -47,7 +50,7 @@ fn automatic_count(caller: &Caller, topic: &OpenTopic) -> Result<Option<u32>> {
 }
 
 /// `None` if the topic does not exist.
-async fn queue_count(topic: &OpenTopic) -> Result<Option<u32>> {
+pub(super) async fn queue_count(topic: &OpenTopic) -> Result<Option<u32>> {
     match topic.handle.partitions(false).await {
         Err(LeaseError::TopicNotFound(_)) => Ok(None),
         count => Ok(Some(count?.max(1))),
@@ -56,6 +59,9 @@ async fn queue_count(topic: &OpenTopic) -> Result<Option<u32>> {
 
 pub(super) async fn route(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
     let name = request.fields.get("topic");
+    if replies::is_reply_topic(cx, name) {
+        return Ok(route_of(cx, 1, READ_WRITE));
+    }
     let topic = caller.topic(name)?;
     let (queues, permissions) = if name == TEMPLATE_TOPIC {
         (automatic_count(caller, &topic)?.unwrap_or(TEMPLATE_QUEUES), READ_WRITE | 1)
@@ -188,4 +194,44 @@ pub(super) async fn create(caller: &Caller, request: &Command) -> Result<Command
         ));
     }
     Ok(Command::default())
+}
+
+/// The topics of the caller's namespace that a RocketMQ client can name.
+pub(super) async fn all(caller: &Caller) -> Result<Vec<TopicName>> {
+    let client = &caller.client;
+    let mut topics = client.deps.leases.topics(&client.session, &client.default_namespace).await?;
+    topics.retain(|topic| names::is_valid_topic(topic.local()));
+    Ok(topics)
+}
+
+pub(super) async fn list(caller: &Caller) -> Result<Command> {
+    let topics = all(caller).await?;
+    Ok(Command::with_json(&json!({ "topicList": Vec::from_iter(topics.iter().map(TopicName::local)) })))
+}
+
+pub(super) async fn existing_queue_count(topic: &OpenTopic) -> Result<u32> {
+    let missing = || ResponseCode::TopicNotFound.with(format!("topic {} does not exist", topic.name));
+    queue_count(topic).await?.ok_or_else(missing)
+}
+
+pub(super) async fn config(caller: &Caller, request: &Command) -> Result<Command> {
+    let topic = caller.topic(request.fields.get("topic"))?;
+    let queues = existing_queue_count(&topic).await?;
+    let kind = topic.handle.properties()?.remove(MESSAGE_TYPE).unwrap_or_else(|| "MIXED".to_owned());
+    Ok(Command::with_json(&json!({
+        "topicName": topic.resource.name, "readQueueNums": queues, "writeQueueNums": queues, "perm": READ_WRITE,
+        "topicFilterType": "SINGLE_TAG", "topicSysFlag": 0, "order": false, "attributes": { "message.type": kind },
+    })))
+}
+
+/// As in RocketMQ, it succeeds if the topic does not exist. Clients ask both the broker and the name server.
+pub(super) async fn delete(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
+    let topic = caller.topic(request.fields.get("topic"))?;
+    let is_partitioned =
+        admin(caller, &topic, TopicOperation::Delete)?.namespaces().partitioned(&topic.name).is_some();
+    match cx.topic_changes.delete(&caller.client.session, &topic.name, is_partitioned).await {
+        Ok(()) | Err((404, _)) => Ok(Command::default()),
+        Err((401 | 403, reason)) => Err(ResponseCode::NoPermission.with(reason)),
+        Err((_, reason)) => Err(ResponseCode::SystemError.with(reason)),
+    }
 }

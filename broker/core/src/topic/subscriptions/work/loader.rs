@@ -225,7 +225,10 @@ impl<P: WorkProtocol> Loader<P> {
     ) {
         turn.sub.read_succeeded(turn.topic);
         let unreadable = std::mem::take(&mut decoded.read.unreadable);
-        unreadable.iter().for_each(|(at, _)| _ = turn.sub.dispatcher.acked_partially(*at, 0));
+        for (at, _) in &unreadable {
+            turn.sub.dispatcher.acked_partially(*at, 0);
+            turn.sub.set_aside.insert(*at);
+        }
         set_aside::record(turn.topic, turn.cursors, unreadable);
         match self.job.take() {
             Some(Job::Scan) => insert::<P>(turn, source, queue, decoded),

@@ -66,13 +66,24 @@ impl Reads {
         }
     }
 
+    /// The bytes per message from the latest [`Self::floor`] on.
+    async fn average_size(&self, floor: u64) -> Result<u64, TopicError> {
+        let Some((from, _)) = self.pool.lock().floor else { return Ok(0) };
+        let bytes = self.log.leased().0.admin(|reply| AdminRequest::SizeFrom(from, reply)).await?;
+        Ok(bytes.checked_div(self.end().await?.saturating_sub(floor)).unwrap_or(0))
+    }
+
     /// Without indexes, `next` is the floor.
     pub(super) async fn fetch(&self, mut indexes: &[u64]) -> Result<Response, TopicError> {
         let floor = self.floor().await?;
         let Some(end) = indexes.last().map(|last| last + 1) else {
             let age_ms = self.log.leased().0.admin(AdminRequest::Rules).await?.expire_after_ms;
             let expired_ms = age_ms.map_or(0, |age_ms| self.clock.wall_ms().saturating_sub(age_ms));
-            return Ok(Response { expired_ms, ..Response::at(floor) });
+            return Ok(Response {
+                expired_ms,
+                message_bytes: self.average_size(floor).await?,
+                ..Response::at(floor)
+            });
         };
         let (mut response, mut bytes) = (Response::at(floor.min(end)), 0);
         indexes = &indexes[indexes.partition_point(|at| *at < floor)..];

@@ -19,6 +19,8 @@ pub(super) struct World {
     pub(super) held: Vec<u64>,
     plans: Vec<Plan>,
     pub(super) hold_ms: Option<u64>,
+    /// Each message counts as one byte.
+    pub(super) hold_bytes: Option<u64>,
     pub(super) dropped: u64,
     pub(super) now_ms: u64,
 }
@@ -121,7 +123,7 @@ impl World {
     pub(super) fn floors(&self, time_ms: u64) -> Vec<Floor> {
         let floor = |(&held, log): (&u64, &Vec<Arc<Stored>>)| {
             let aborted = log[held as usize..].iter().take_while(|it| it.message.topic == ABORTED);
-            Floor { index: held + aborted.count() as u64, time_ms }
+            Floor { index: held + aborted.count() as u64, time_ms, message_bytes: 1 }
         };
         self.held.iter().zip(&self.log).map(floor).collect()
     }
@@ -130,8 +132,13 @@ impl World {
     pub(super) fn park_step(&mut self) -> bool {
         match self.plans.pop() {
             None => {
-                let (below, hold_ms) = (self.state.parked.latest(), self.hold_ms.unwrap_or(u64::MAX));
-                let (plans, dropped) = self.state.plan_parking(&below, &self.floors(0), hold_ms, self.now_ms);
+                let below = self.state.parked.latest();
+                let limits = crate::state::offline::HoldLimits {
+                    time_ms: self.hold_ms.unwrap_or(u64::MAX),
+                    bytes: self.hold_bytes.unwrap_or(u64::MAX),
+                    grace_ms: 1000,
+                };
+                let (plans, dropped) = self.state.plan_parking(&below, &self.floors(0), limits, self.now_ms);
                 (self.plans, self.dropped) = (plans, self.dropped + dropped.messages);
             }
             Some(plan) if plan.wanted().is_empty() || self.state.parked.is_full() => {

@@ -175,6 +175,38 @@ fn the_largest_abandoned_queue_makes_room_even_if_its_messages_are_in_flight() {
 }
 
 #[test]
+fn a_queue_that_holds_too_much_is_abandoned_after_a_grace_and_until_its_client_returns() {
+    let mut world = offline(0, 0);
+    world.hold_bytes = Some(6000);
+    for (now_ms, added, expected) in
+        [(1000, 5000, 5000), (1999, 2000, 7000), (2000, 1, 4096), (2001, 9, 4096)]
+    {
+        world.now_ms = now_ms;
+        (0..added).for_each(|_| world.append(0, "a", 1));
+        world.add_noise(0, 0);
+        world.park();
+        assert_eq!(pending(&mut world, 0), expected);
+    }
+    assert_eq!((world.held[0], world.dropped), (7009, 7010 - 4096));
+    world.connect();
+    world.append(0, "a", 1);
+    world.add_noise(0, 1);
+    world.park();
+    assert_eq!(pending(&mut world, 0), 4097);
+}
+
+#[test]
+fn a_queue_below_the_size_limit_keeps_everything() {
+    let mut world = offline(5000, 0);
+    world.hold_bytes = Some(6000);
+    for now_ms in [2000, 1_000_000] {
+        world.now_ms = now_ms;
+        world.park();
+    }
+    assert_eq!((pending(&mut world, 0), world.dropped), (5000, 0));
+}
+
+#[test]
 fn the_time_before_an_upgrade_does_not_count() {
     let mut world = offline(5000, 0);
     for (now_ms, expected) in [(2000, 5000), (2010, 4096)] {

@@ -1,7 +1,7 @@
-//! The changes to topics that the broker performs for this crate.
+//! The changes to topics that the broker performs for its protocols.
 
+use crate::session::Session;
 use futures::future::BoxFuture;
-use geminga_broker_core::Session;
 use geminga_common::names::TopicName;
 
 /// An error has an HTTP status and a reason.

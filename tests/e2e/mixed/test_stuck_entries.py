@@ -1,0 +1,61 @@
+"""Entries that no reader wants do not keep a topic's log for ever, and none of them is lost."""
+
+import random
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pulsar
+import pytest
+from confluent_kafka import TopicPartition
+
+from e2e.kafka.clients import Kafka, commit, pulsar_client
+from e2e.nsq.client import Nsq
+from harness.names import NAMESPACE, TOPICS, payloads, unique
+from harness.security import write_key
+from harness.server import Server
+from harness.waiting import TIMEOUT_S, wait_until
+
+
+@pytest.fixture
+def kafka(server: Server) -> Iterator[Kafka]:
+    with Kafka(server.address_of("kafka")) as clients:
+        yield clients
+
+
+def test_messages_for_a_first_channel_leave_once_all_kafka_groups_have_read_them(server: Server, kafka: Kafka) -> None:
+    topic = unique("events")
+    server.rest("PUT", f"{TOPICS}/{topic}/partitions", 1)
+
+    def waiting() -> int:
+        subscriptions = server.rest("GET", f"{TOPICS}/{topic}-partition-0/stats")["subscriptions"]
+        return sum(it["msgBacklog"] for it in subscriptions.values())
+
+    with Nsq(server.address_of("nsq")) as nsq:
+        for body in payloads(30):
+            nsq.publish(topic, body)
+        assert len(kafka.read(topic)) == waiting() == 30
+        commit(kafka.consumer(unique("slow")), TopicPartition(topic, 0, 20))
+        commit(kafka.consumer(unique("fast")), TopicPartition(topic, 0, 30))
+        wait_until(lambda: waiting() == 10, "the placeholder has followed the slower group")
+        assert nsq.subscribe(topic).take(10) == payloads(30)[20:]
+
+
+def test_an_undecodable_entry_moves_to_a_topic_of_its_own(server: Server, tmp_path: Path) -> None:
+    write_key(tmp_path, "rsa")
+    keys = pulsar.CryptoKeyReader(str(tmp_path / "rsa.pub"), str(tmp_path / "rsa.key"))
+    topic = unique("mixed")
+    later = [random.Random(number).randbytes(900_000) for number in range(20)]
+    with Nsq(server.address_of("nsq")) as nsq, pulsar_client(server.url) as client:
+        nsq.subscribe(topic)
+        client.create_producer(topic, batching_enabled=False, encryption_key="key", crypto_key_reader=keys).send(b"secret")
+        with closing(client.create_producer(topic, batching_enabled=False)) as producer:
+            for body in later:
+                producer.send(body)
+        assert nsq.take(len(later)) == later
+        stats = f"{TOPICS}/{topic}/stats"
+        wait_until(lambda: server.rest("GET", stats)["subscriptions"]["main"]["msgBacklog"] == 0, "the entry is released")
+    server.restart()
+    with pulsar_client(server.url) as client:
+        consumer = client.subscribe(f"{NAMESPACE}/__unreadable-{topic}", "__unreadable", crypto_key_reader=keys)
+        assert consumer.receive(TIMEOUT_S * 1000).data() == b"secret"
