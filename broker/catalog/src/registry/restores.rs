@@ -68,8 +68,9 @@ impl Restores<'_> {
         let Some(stored) = store.get(&keys.namespace(name)).await? else { return Ok(None) };
         let (policies, initial) = (decode::<Policies>(&stored.value)?, self.0.initial_policies());
         let origin = policies.properties.get(ORIGIN_PROPERTY).cloned();
+        let bundles = initial.bundles.clone();
         let mut is_used =
-            Policies { incarnation: None, deleted: false, bundles: initial.bundles.clone(), ..policies }
+            Policies { incarnation: None, bounds_sessions: false, deleted: false, bundles, ..policies }
                 != initial;
         for prefix in [
             keys.cursor_logs_prefix(name),
