@@ -62,9 +62,36 @@ pub struct Definition {
     subject: Subject,
     /// The file with the definition; `-` for standard input.
     file: PathBuf,
-    /// The format of the definition. Default: `protobuf` for a file named `*.proto`, and else `avro`.
-    #[arg(long = "type", value_name = "TYPE", value_parser = ["avro", "protobuf", "json"])]
-    kind: Option<String>,
+    #[command(flatten)]
+    kind: GivenType,
+}
+
+/// The value of `--type`, unless it is the default.
+#[derive(Clone, Debug)]
+struct GivenType(Option<String>);
+
+impl clap::Args for GivenType {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        let flag = clap::Arg::new("kind").long("type").value_name("TYPE");
+        let help = "The format of the definition. Without this flag, a file `*.proto` that is not JSON is `protobuf`";
+        command.arg(flag.default_value("avro").value_parser(["avro", "protobuf", "json"]).help(help))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl clap::FromArgMatches for GivenType {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        let is_given = matches.value_source("kind") != Some(clap::parser::ValueSource::DefaultValue);
+        Ok(Self(matches.get_one::<String>("kind").filter(|_| is_given).cloned()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 impl Subject {
@@ -76,12 +103,13 @@ impl Subject {
 impl Definition {
     async fn post(&self, session: &Session, resource: &Resource) -> Result<Value> {
         let name = self.file.to_string_lossy().to_lowercase();
-        let kind = match self.kind.as_deref() {
+        let schema = read_definition(Some(&self.file))?;
+        let kind = match self.kind.0.as_deref() {
             Some(kind) => kind,
-            None if name.ends_with(".proto") => "protobuf",
+            None if name.ends_with(".proto") && serde_json::from_str::<Value>(&schema).is_err() => "protobuf",
             None => "avro",
         };
-        let body = json!({ "schemaType": kind.to_uppercase(), "schema": read_definition(Some(&self.file))? });
+        let body = json!({ "schemaType": kind.to_uppercase(), "schema": schema });
         session.client.exchange(Method::POST, resource, &body).await
     }
 }
