@@ -20,7 +20,7 @@ use geminga_broker_catalog::NamespaceError;
 use geminga_broker_catalog::reserved::MQTT_TOPIC;
 use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::quota_exchange::QuotaExchange;
-use geminga_broker_core::{Config, Core, Deps, Plugins};
+use geminga_broker_core::{Config, Core, Deps, Plugins, stuck_entries};
 use geminga_broker_kafka::{KafkaFormat, KafkaListeners, KafkaServer};
 use geminga_broker_lease::Leases;
 use geminga_broker_mqtt::{MqttFormat, MqttServer};
@@ -123,6 +123,7 @@ impl Broker {
             stop.run_until_cancelled(refuse_while_isolated(isolation, &limiter)).await;
         });
         core.start_maintenance();
+        stuck_entries::start(core);
         let (pulsar_ports, http_ports) = listeners.by_protocol();
         tasks.spawn("pulsar listener", OnFailure::StopProcess, pulsar.serve(pulsar_ports));
         tasks.spawn("http listener", OnFailure::StopProcess, http.serve(http_ports, tasks.token()));

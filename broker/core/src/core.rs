@@ -224,7 +224,6 @@ impl Core {
     /// Starts the background tasks: recovery of unowned bundles, repair, balancing, deletion and policies of
     /// unloaded topics.
     pub fn start_maintenance(self: &Arc<Self>) {
-        crate::stuck_entries::start(self);
         maintenance::start(&self.topics, &self.usage, self.in_cluster, self.bookies_settled.clone());
         self.cluster.start_repair();
         let cluster = self.cluster.clone();

@@ -75,7 +75,7 @@ mod size_limits;
 pub mod slow_store;
 pub mod state_table;
 mod storage;
-mod stuck_entries;
+pub mod stuck_entries;
 pub mod table;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;

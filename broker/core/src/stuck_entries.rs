@@ -53,7 +53,8 @@ impl Opening for Open {
     type Notice = Stored;
 }
 
-pub(crate) fn start(core: &Arc<Core>) {
+/// Starts the task that visits the topics, and stores the entries that other brokers move.
+pub fn start(core: &Arc<Core>) {
     core.rpc().serve_in_tasks(core, |core, _, Open(name), stream| async move {
         if let Err(error) = store_copies(&core, &name, stream).await {
             tracing::warn!(code = %Code::MESSAGE_UNREADABLE, topic = %name, %error, "cannot store entries that were set aside");

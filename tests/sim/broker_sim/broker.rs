@@ -18,7 +18,7 @@ use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::quota_exchange::QuotaExchange;
 use geminga_broker_core::session::Admin;
 use geminga_broker_core::testing::TestCore;
-use geminga_broker_core::{Core, Deps, Plugins, Session};
+use geminga_broker_core::{Core, Deps, Plugins, Session, stuck_entries};
 use geminga_broker_kafka::testing::GroupPort;
 use geminga_broker_lease::Leases;
 use geminga_broker_mqtt::{MqttFormat, MqttServer};
@@ -139,6 +139,7 @@ impl Broker {
         QuotaExchange::start(&core);
         port.send_replace(Some(core.clone()));
         core.start_maintenance();
+        stuck_entries::start(&core);
         let TestCore { core, session, admin } = TestCore::new(core);
         Some(Self { id, process, core, session, admin, queues, leases, kafka, mqtt })
     }

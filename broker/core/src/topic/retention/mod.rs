@@ -12,7 +12,7 @@ pub(super) use log_start::LogStart;
 
 use super::continuation::Resume;
 use super::state::TopicState;
-use super::subscriptions::{Subscriptions, expire_all};
+use super::subscriptions::{Subscriptions, expire_all, follow_retention};
 use crate::error::TopicError;
 use crate::policies::Exceeded;
 use crate::reply::Reply;
@@ -130,7 +130,7 @@ impl Retention {
         }
         self.check_adoption(topic);
         self.start.run(topic, subs, &self.resume);
-        subs.follow_retention(topic);
+        follow_retention(subs, topic);
         if let Some(below) = self.expiry_found.take() {
             let expired = below.map_or(0, |below| expire_all(subs, topic, below));
             self.planner.expired(expired > 0, topic.wall_ms());

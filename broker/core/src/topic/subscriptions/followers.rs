@@ -21,35 +21,33 @@ pub(crate) fn follows_retention(properties: &BTreeMap<String, String>, policies:
         && policies.timed_compaction().is_none()
 }
 
-impl Subscriptions {
-    /// A Pulsar consumer that has joined the subscription expects all its messages.
-    fn is_follower(&self, topic: &TopicState, cursor: CursorId) -> bool {
-        let sub = self.followers.get(&cursor).and_then(|name| self.get(name));
-        sub.is_some_and(|sub| sub.consumers.is_empty() && follows_retention(&sub.properties, &topic.policies))
-    }
+/// A Pulsar consumer that has joined the subscription expects all its messages.
+fn is_follower(subs: &Subscriptions, topic: &TopicState, cursor: CursorId) -> bool {
+    let sub = subs.followers.get(&cursor).and_then(|name| subs.get(name));
+    sub.is_some_and(|sub| sub.consumers.is_empty() && follows_retention(&sub.properties, &topic.policies))
+}
 
-    /// The lowest stored floor of the subscriptions that keep their entries.
-    pub(super) fn lowest_hold(&self, topic: &TopicState) -> Option<Position> {
-        if self.followers.is_empty() {
-            return self.durable.minimum();
-        }
-        self.durable.minimum_without(|cursor| self.is_follower(topic, cursor))
+/// The lowest stored floor of the subscriptions that keep their entries.
+pub(super) fn lowest_hold(subs: &Subscriptions, topic: &TopicState) -> Option<Position> {
+    if subs.followers.is_empty() {
+        return subs.durable.minimum();
     }
+    subs.durable.minimum_without(|cursor| is_follower(subs, topic, cursor))
+}
 
-    /// Acknowledges the entries that retention has removed from under a subscription.
-    pub(in crate::topic) fn follow_retention(&mut self, topic: &TopicState) {
-        if self.followers.is_empty() {
-            return;
-        }
-        let first = topic.positions(false).first();
-        if std::mem::replace(&mut self.followed_to, Some(first)) == Some(first) {
-            return;
-        }
-        let followers = self.followers.iter().filter(|(cursor, _)| self.is_follower(topic, **cursor));
-        for name in Vec::from_iter(followers.map(|(_, name)| name.clone())) {
-            if let Some(sub) = self.by_name.get_mut(&name).filter(|sub| !sub.fenced) {
-                acks::expire(sub, &mut self.durable, topic, first);
-            }
+/// Acknowledges the entries that retention has removed from under a subscription.
+pub(in crate::topic) fn follow_retention(subs: &mut Subscriptions, topic: &TopicState) {
+    if subs.followers.is_empty() {
+        return;
+    }
+    let first = topic.positions(false).first();
+    if subs.followed_to.replace(first) == Some(first) {
+        return;
+    }
+    let followers = subs.followers.iter().filter(|(cursor, _)| is_follower(subs, topic, **cursor));
+    for name in Vec::from_iter(followers.map(|(_, name)| name.clone())) {
+        if let Some(sub) = subs.by_name.get_mut(&name).filter(|sub| !sub.fenced) {
+            acks::expire(sub, &mut subs.durable, topic, first);
         }
     }
 }

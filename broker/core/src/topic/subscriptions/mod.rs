@@ -78,6 +78,7 @@ pub(super) use delivery::Delivery;
 pub(super) use drops::drop_undelivered;
 pub(super) use expiry::Expiry;
 pub(crate) use expiry::{IDLE_SINCE, expiry_ms};
+pub(super) use followers::follow_retention;
 pub(crate) use followers::follows_retention;
 pub(super) use persist::persist_all;
 pub(super) use queries::{last_message, snapshot};

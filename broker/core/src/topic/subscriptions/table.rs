@@ -179,7 +179,10 @@ impl Subscriptions {
 
     /// The position below which no durable subscription needs entries, even after a crash; `None` if there is none.
     pub(in crate::topic) fn trim_floor(&self, topic: &TopicState) -> Option<Position> {
-        self.lowest_hold(topic).into_iter().chain(self.creating.values().map(|new| new.start)).min()
+        followers::lowest_hold(self, topic)
+            .into_iter()
+            .chain(self.creating.values().map(|new| new.start))
+            .min()
     }
 
     /// The first entry that non-durable subscriptions need: work queues, and readers that wait for the last message.
