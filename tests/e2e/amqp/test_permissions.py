@@ -24,7 +24,7 @@ OPEN = (
     r"overview|whoami|cluster-name|health/.*|vhosts|queues(/detailed)?|exchanges|bindings|policies"
     r"|connections(/username/.*)?|channels|consumers"
 )
-EMPTY = r".*(parameters|operator-policies|-limits|topic-permissions|feature-flags).*"
+EMPTY = r".*(parameters|operator-policies|-limits|topic-permissions|feature-flags).*|extensions"
 
 
 @pytest.fixture
