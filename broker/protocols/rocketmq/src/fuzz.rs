@@ -1,6 +1,6 @@
 //! The entry point for the fuzz target.
 
-use crate::remoting::frame::{Command, frame_size};
+use crate::remoting::frame::{Command, VERSION, frame_size};
 use crate::remoting::message::{Sent, from_batch};
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ const BYTES_MAX: usize = 1 << 16;
 /// Parses bytes as Remoting frames, and each frame as a message, a batch and a compressed message.
 pub fn run(mut bytes: &[u8]) {
     while let Ok(Some(size)) = frame_size(bytes, BYTES_MAX)
-        && let Some(Ok(command)) =
+        && let Some(Ok(mut command)) =
             bytes.split_off(..size).map(|it| Command::decode(Bytes::copy_from_slice(it)))
     {
         let (properties, body) = (command.fields.get("i"), command.body.clone());
@@ -20,6 +20,8 @@ pub fn run(mut bytes: &[u8]) {
         let mut frame = Vec::new();
         command.encode_head(&mut frame);
         frame.extend(&command.body);
+        // Every frame that is sent has the version of this server.
+        command.version = VERSION.into();
         if frame_size(&frame, usize::MAX).is_ok() {
             assert_eq!(Command::decode(frame.into()), Ok(command));
         }

@@ -21,7 +21,7 @@ use std::str::FromStr;
 pub(crate) const HEADER_BYTES_MAX: usize = 256 << 10;
 const FIELDS_MAX: usize = 256;
 /// The number of RocketMQ 5.5.0. Clients choose their requests by it.
-const VERSION: i16 = 513;
+pub(crate) const VERSION: i16 = 513;
 const RESPONSE: i32 = 1;
 const ONE_WAY: i32 = 2;
 
