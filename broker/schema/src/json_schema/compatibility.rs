@@ -5,8 +5,8 @@
 //! registry, a new required property counts as present if it has a default, `oneOf` is compared like `anyOf`, and
 //! conditions and formats are not compared.
 //!
-//! `unevaluatedProperties` and `unevaluatedItems` stand in for `additionalProperties` and for the schema of the
-//! remaining items. They leave out what the schema's parts and branches declare.
+//! `unevaluatedProperties` is compared like `additionalProperties`, and `unevaluatedItems` like the schema of the
+//! remaining items. Neither applies to a property or item that the schema's parts and branches declare.
 
 use super::constraints::{conflict, has_type};
 use super::patterns::Patterns;

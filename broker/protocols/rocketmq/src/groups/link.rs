@@ -33,7 +33,7 @@ pub(crate) struct Description {
     pub(crate) is_broadcasting: bool,
 }
 
-/// What a member is told.
+/// A notification from a group's coordinator to a member.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Event {
     MembersChanged,

@@ -349,10 +349,9 @@ mod tests {
         let mut command = Command { remark: text(), body: text().into(), ..Command::default() };
         (0..4).for_each(|_| command.fields.put(&text(), text()));
         let [code, id, flags] = [(); 3].map(|()| i32::from(rng.next_u64() as i16));
-        let (command, mut frame) = (
-            Command { code, id, flags, version: VERSION.into(), is_binary: rng.below(2) == 0, ..command },
-            Vec::new(),
-        );
+        let command =
+            Command { code, id, flags, version: VERSION.into(), is_binary: rng.below(2) == 0, ..command };
+        let mut frame = Vec::new();
         command.encode_head(&mut frame);
         frame.extend(&command.body);
         (command, frame)

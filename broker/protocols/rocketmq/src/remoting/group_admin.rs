@@ -240,8 +240,10 @@ async fn reset_target(reader: &Reader, request: &Command, queue: u32) -> Result<
     Ok(target.min(limit.unwrap_or(target)))
 }
 
-/// Running consumers learn of the reset with their next pull. The offsets are committed before they are told, for one that takes
-/// a queue over, and again afterwards, so that no commit of theirs undoes it.
+/// Moves a group's offsets, and notifies its running consumers, which apply the reset at their next pull.
+///
+/// The first commit serves a consumer that takes over a queue during the reset. The second one overwrites what
+/// consumers committed before the notification reached them.
 pub(super) async fn reset(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
     cx.peer.deps.core.require_level(Level::TENANT_ISOLATION, "a reset through mqadmin").await?;
     let group = names::group(request.fields.get("group"))?;
