@@ -125,7 +125,7 @@ pub enum Removal {
 }
 
 /// What an entry shows of its sequence ids.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UndeclaredIds {
     /// Its messages can be read.
     Plain {
@@ -135,6 +135,8 @@ pub enum UndeclaredIds {
         last: i64,
         /// A hash of the messages' key. `None` if they have several, so that their producer does not batch by key.
         key: Option<u32>,
+        /// The ids of all messages, if they have one key and their ids are not consecutive.
+        sparse: Vec<i64>,
     },
     /// An encrypted batch, with a hash of the encrypted key. Each instance of a producer has another.
     Encrypted(u32),

@@ -1,5 +1,6 @@
 """A batch that overlaps the previous one of its producer name."""
 
+import random
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -55,9 +56,22 @@ def test_each_message_is_delivered_once(server: Server, compression: Any, restar
 @pytest.mark.parametrize(
     ("batches", "keys"), [([[1], [1, 2, 3], [4]], "ABAA"), ([[*range(1, 9)], [*range(5, 12)], [12]], "CDEFABBABCAA")]
 )
-def test_batches_by_key_lose_no_new_message(server: Server, batches: list[list[int]], keys: str, restarts: bool) -> None:
+def test_batches_by_key_deliver_each_message_once(server: Server, batches: list[list[int]], keys: str, restarts: bool) -> None:
     numbers = delivered(server, batches, restarts, key_of=lambda it: keys[it - 1], batching_type=pulsar.BatchingType.KeyBased)
-    assert set(numbers) == set(range(1, len(keys) + 1))
+    assert sorted(numbers) == [*range(1, len(keys) + 1)]
+
+
+def test_random_repeats_of_batches_by_key(server: Server, seed: int) -> None:
+    rng = random.Random(seed)
+    batches = []
+    end = 1
+    for _ in range(40):
+        start = rng.randint(max(1, end - 20), end)
+        batches.append([*range(start, start + rng.randint(1, 30))])
+        end = max(end, batches[-1][-1] + 1)
+    keys = rng.choices("AAABBCDE", k=end + 1)
+    numbers = delivered(server, [*batches, [end]], False, key_of=keys.__getitem__, batching_type=pulsar.BatchingType.KeyBased)
+    assert sorted(numbers, key=keys.__getitem__) == sorted(range(1, end + 1), key=keys.__getitem__)
 
 
 def test_an_encrypted_batch_loses_no_new_message(server: Server, tmp_path: Path) -> None:

@@ -121,7 +121,7 @@ pub(crate) fn undeclared_ids(payload: &Bytes, count: u32) -> Option<UndeclaredId
         }
         let key = crc32c(batching_key(metadata.ordering_key.as_deref(), view.partition_key));
         let id = view.sequence_id as i64;
-        return Some(UndeclaredIds::Plain { first: id, last: id, key: Some(key) });
+        return Some(UndeclaredIds::Plain { first: id, last: id, key: Some(key), sparse: Vec::new() });
     }
     let plain = open(&parts, &view, count).ok()?;
     let mut all = members(&plain, count).map(|(_, member)| member);
@@ -133,11 +133,21 @@ pub(crate) fn undeclared_ids(payload: &Bytes, count: u32) -> Option<UndeclaredId
     let key = batching_key(ordering_key.as_deref(), first.key);
     let is_of_one_key = (has_one_key || ordering_key.is_some() || last.ordering_key.is_some())
         && key == batching_key(last.ordering_key.as_deref(), last.partition_key.as_deref());
-    Some(UndeclaredIds::Plain {
-        first: first_id? as i64,
-        last: last.sequence_id? as i64,
-        key: is_of_one_key.then(|| crc32c(key)),
-    })
+    let first = first_id? as i64;
+    let last = last.sequence_id? as i64;
+    let is_sparse = is_of_one_key && last.abs_diff(first) >= count.into();
+    let sparse = if is_sparse { sequence_ids(&plain, count)? } else { Vec::new() };
+    Some(UndeclaredIds::Plain { first, last, key: is_of_one_key.then(|| crc32c(key)), sparse })
+}
+
+fn sequence_ids(plain: &[u8], count: u32) -> Option<Vec<i64>> {
+    /// One field of [`SingleMessageMetadata`]. Decoding the others would allocate.
+    #[derive(prost::Message)]
+    struct Sequence {
+        #[prost(int64, optional, tag = "8")]
+        id: Option<i64>,
+    }
+    members(plain, count).map(|(_, member)| Sequence::decode(encoded_metadata(&member)?).ok()?.id).collect()
 }
 
 /// Implements [`geminga_broker_core::format::EntryFormat::without_stored`].
@@ -149,9 +159,8 @@ pub(crate) fn without_stored(
     let parts = parse_payload(payload.clone()).ok()?;
     let view = MetadataView::parse(parts.metadata()).ok()?;
     let plain = open(&parts, &view, count).ok()?;
-    let ids = members(&plain, count).map(|(_, member)| metadata_of(&member)?.sequence_id);
-    let ids: Vec<_> = ids.collect::<Option<_>>()?;
-    let repeated = ids.iter().rposition(|id| is_stored(*id as i64)).filter(|at| at + 1 < ids.len())? + 1;
+    let ids = sequence_ids(&plain, count)?;
+    let repeated = ids.iter().rposition(|id| is_stored(*id)).filter(|at| at + 1 < ids.len())? + 1;
     let metadata = MessageMetadata::decode(parts.metadata()).ok()?;
     let kept = members(&plain, count).skip(repeated).flat_map(|(_, member)| member.encoded);
     let messages = count - repeated as u32;
@@ -167,9 +176,13 @@ fn pack(mut metadata: MessageMetadata, codec: i32, plain: &[u8], count: u32) -> 
     Ok(out.freeze())
 }
 
-fn metadata_of(member: &MemberView<'_>) -> Option<SingleMessageMetadata> {
+fn encoded_metadata<'a>(member: &MemberView<'a>) -> Option<&'a [u8]> {
     // A message is the size of its metadata in four bytes, the metadata and the payload.
-    SingleMessageMetadata::decode(member.encoded.get(4..member.encoded.len() - member.payload_size)?).ok()
+    member.encoded.get(4..member.encoded.len() - member.payload_size)
+}
+
+fn metadata_of(member: &MemberView<'_>) -> Option<SingleMessageMetadata> {
+    SingleMessageMetadata::decode(encoded_metadata(member)?).ok()
 }
 
 /// Implements [`geminga_broker_core::format::EntryFormat::repack`].

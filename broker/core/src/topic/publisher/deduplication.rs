@@ -234,7 +234,7 @@ async fn replay(
     loop {
         let entries = scan.next().await?;
         if entries.is_empty() || active(InjectedBug::SequencesNotReplayed) {
-            sequences.roll_back();
+            sequences.roll_back([]);
             return Ok((sequences, count));
         }
         count += entries.len() as u64;
@@ -264,13 +264,14 @@ fn apply(mut sequences: Sequences, entries: &[ReadEntry], formats: &EntryFormats
         // The remainder of a batch may be one message, and declares an earlier id.
         let hides_ids = messages > 1 || Some(sequence) <= producer.stored.last();
         let ids = hides_ids.then(|| formats.undeclared_ids(header.kind, payload, messages)).flatten();
-        producer.stored.accept(Sent {
+        producer.accept(Sent {
             sequence,
             messages,
-            ids,
+            ids: ids.as_ref(),
             publish_ms: info.publish_ms,
             chunk: info.chunk,
         });
+        producer.stored = producer.accepted;
         producer.used_ms = entry.entry.header.timestamp_ms;
     }
     sequences

@@ -5,6 +5,7 @@
 mod batches;
 mod copies;
 mod deduplication;
+mod early_ids;
 mod pending_sends;
 mod producers;
 mod repeats;
@@ -431,7 +432,7 @@ impl Publisher {
                     let source = formats.source(Kind::Messages, &entry.payload.clone().into_bytes());
                     source.is_none_or(|(_, position)| known.accepted.accept_copy(position))
                 } else {
-                    repeats::accept(&mut known.accepted, formats, &mut entry, info.chunk)
+                    repeats::accept(known, formats, &mut entry, info.chunk)
                 };
                 if !is_new {
                     run.duplicates.push(ids);
@@ -536,11 +537,8 @@ impl Publisher {
         self.appends_messages = 0;
         batches::roll_back(topic, &self.pending);
         if let Some(deduplication) = &mut self.deduplication {
-            deduplication.sequences.roll_back();
-            for (name, progress) in self.pending.iter().filter_map(|run| run.progress_after(run.sends.len()))
-            {
-                deduplication.sequences.producer(name).accepted = progress;
-            }
+            let pending = self.pending.iter().filter_map(|run| run.progress_after(run.sends.len()));
+            deduplication.sequences.roll_back(pending);
         }
         // The topic survives these two failures, so a waiting producer can take over. After any other failure
         // the topic ends, and closes its waiting producers too.

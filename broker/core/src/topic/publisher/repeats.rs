@@ -1,7 +1,7 @@
 //! Finds the sends that repeat stored messages, and removes such messages from a batch that also has new ones.
 
 use super::Publisher;
-use super::sequences::{Progress, Sent};
+use super::sequences::{Producer, Sent};
 use crate::format::{EntryFormats, NATIVE, UndeclaredIds};
 use crate::topic::message::Message;
 use crate::topic::request::NewEntry;
@@ -15,7 +15,7 @@ fn is_undeclared(entry: &NewEntry) -> bool {
 
 /// Records a send. Returns `false` if all its messages are stored already, and otherwise leaves only the new ones in it.
 pub(super) fn accept(
-    progress: &mut Progress,
+    producer: &mut Producer,
     formats: &EntryFormats,
     entry: &mut NewEntry,
     chunk: Option<ChunkRef>,
@@ -23,24 +23,30 @@ pub(super) fn accept(
     let look_up =
         |it: &NewEntry| formats.undeclared_ids(NATIVE, &it.payload.clone().into_bytes(), it.messages);
     let sequence = entry.ids.last();
-    let ids = (is_undeclared(entry) || progress.is_undecided(sequence)).then(|| look_up(entry)).flatten();
-    let mut sent = Sent { sequence, messages: entry.messages, ids, publish_ms: entry.publish_ms, chunk };
-    let (first, last) = match ids {
-        Some(UndeclaredIds::Plain { first, last, .. }) => (first, last),
-        _ => (entry.ids.first as i64, sequence),
+    let hides_ids = is_undeclared(entry) || producer.accepted.is_undecided(sequence);
+    let mut ids = hides_ids.then(|| look_up(entry)).flatten();
+    let declares_first = matches!(ids, Some(UndeclaredIds::Plain { first, .. }) if first == sequence);
+    let is_stored = |id| producer.has_stored(id, declares_first);
+    let is_partly_new = match &ids {
+        Some(UndeclaredIds::Plain { last, sparse, .. }) if !sparse.is_empty() => {
+            !is_stored(*last) && sparse.iter().copied().any(is_stored)
+        }
+        Some(UndeclaredIds::Plain { first, last, .. }) => {
+            (is_stored(*first) && !is_stored(*last)) || producer.accepted.ends_in(*first..*last)
+        }
+        _ => producer.accepted.ends_in(entry.ids.first as i64..sequence),
     };
-    if progress.last().is_some_and(|stored| (first..last).contains(&stored))
+    if is_partly_new
         && let Ok(format) = formats.of(NATIVE)
         && let Some(rest) =
-            format.without_stored(&entry.payload.clone().into_bytes(), entry.messages, &|id| {
-                progress.has_stored(id)
-            })
+            format.without_stored(&entry.payload.clone().into_bytes(), entry.messages, &is_stored)
     {
         entry.payload = rest.payload.into();
         entry.messages = rest.messages;
-        sent = Sent { messages: rest.messages, ids: look_up(entry), ..sent };
+        ids = look_up(entry);
     }
-    progress.accept(sent)
+    let NewEntry { messages, publish_ms, .. } = *entry;
+    producer.accept(Sent { sequence, messages, ids: ids.as_ref(), publish_ms, chunk })
 }
 
 impl Publisher {
