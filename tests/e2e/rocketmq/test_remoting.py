@@ -128,3 +128,38 @@ def test_a_deleted_topic_loses_its_messages(admin: Admin, remoting: Remoting, to
         remoting.call(wire.DELETE_TOPIC, topic=topic)
     assert remoting.attempt(wire.TOPIC_CONFIG, topic=topic, lo=False).code == wire.NO_TOPIC
     assert remoting.publish(admin.topic(topic), b"new")["queueOffset"] == "0"
+
+
+def reset_after_three_messages(reader: Remoting, other: Remoting, topic: str) -> dict[str, object]:
+    """Moves a group from offset 3 to 1. Returns the fields that name its queue."""
+    group = unique("group")
+    place: dict[str, object] = {"consumerGroup": group, "topic": topic, "queueId": 0}
+    for body in payloads(3):
+        reader.publish(topic, body)
+    for member in (reader, other):
+        member.join(group, topic)
+    reader.read_queue(group, topic, 3)
+    reader.call(wire.COMMIT_OFFSET, **place, commitOffset=3)
+    reader.call(wire.RESET_OFFSETS, group=group, topic=topic, queueId=0, offset=1, timestamp=0, isForce="true")
+    # The answers follow the notice of the reset.
+    assert reader.members(group) == other.members(group)
+    return place
+
+
+def test_a_query_of_a_running_consumer_does_not_undo_a_reset(remoting: Remoting, other_remoting: Remoting, topic: str) -> None:
+    place = reset_after_three_messages(remoting, other_remoting, topic)
+    for _ in range(2):
+        assert remoting.call(wire.QUERY_OFFSET, **place).fields["offset"] == "1"
+        remoting.call(wire.COMMIT_OFFSET, **place, commitOffset=3)
+    moved = remoting.pull(str(place["consumerGroup"]), topic, 3)
+    assert (moved.code, moved.fields["nextBeginOffset"]) == (wire.OFFSET_MOVED, "1")
+
+
+def test_a_later_owner_of_a_queue_does_not_repeat_a_reset(remoting: Remoting, other_remoting: Remoting, topic: str) -> None:
+    place = reset_after_three_messages(remoting, other_remoting, topic)
+    group = str(place["consumerGroup"])
+    assert other_remoting.call(wire.QUERY_OFFSET, **place).fields["offset"] == "1"
+    other_remoting.pull(group, topic, 1)
+    other_remoting.call(wire.COMMIT_OFFSET, **place, commitOffset=2)
+    assert remoting.call(wire.QUERY_OFFSET, **place).fields["offset"] == "2"
+    assert [it.offset for it in remoting.read_queue(group, topic, 1, offset=2)] == [2]

@@ -33,21 +33,45 @@ pub(super) struct Membership {
     pub(super) resets: Arc<Resets>,
 }
 
-/// The offsets to which an administrator has moved the group, until the client has learned of them.
+struct Reset {
+    offset: u64,
+    /// A query has returned the offset. A client that takes the queue over starts there, but a running one does not.
+    is_reported: bool,
+}
+
+/// The offsets to which an administrator has moved the group, until the client's next pull.
 #[derive(Default)]
-pub(super) struct Resets(Mutex<HashMap<String, HashMap<u32, u64>>>);
+pub(super) struct Resets(Mutex<HashMap<String, HashMap<u32, Reset>>>);
 
 impl Resets {
     pub(super) fn add(&self, topic: String, offsets: Vec<(u32, u64)>) {
-        self.0.lock().entry(topic).or_default().extend(offsets);
+        let resets = offsets.into_iter().map(|(queue, offset)| (queue, Reset { offset, is_reported: false }));
+        self.0.lock().entry(topic).or_default().extend(resets);
     }
 
-    pub(super) fn has(&self, topic: &str, queue: u32) -> bool {
-        self.0.lock().get(topic).is_some_and(|offsets| offsets.contains_key(&queue))
+    /// The offset of a queue's pending reset.
+    pub(super) fn get(&self, topic: &str, queue: u32) -> Option<u64> {
+        Some(self.0.lock().get(topic)?.get(&queue)?.offset)
     }
 
-    pub(super) fn take(&self, topic: &str, queue: u32) -> Option<u64> {
-        self.0.lock().get_mut(topic)?.remove(&queue)
+    /// Replaces the reset to `target` with the offset that a query returns, because other members may have continued.
+    pub(super) fn reported(&self, topic: &str, queue: u32, target: u64, offset: u64) {
+        let mut all = self.0.lock();
+        if let Some(reset) =
+            all.get_mut(topic).and_then(|it| it.get_mut(&queue)).filter(|it| it.offset == target)
+        {
+            *reset = Reset { offset, is_reported: true };
+        }
+    }
+
+    pub(super) fn forget(&self, topic: &str, queue: u32) {
+        self.0.lock().get_mut(topic).and_then(|it| it.remove(&queue));
+    }
+
+    /// The offset to which a pull at `from` must move.
+    pub(super) fn take(&self, topic: &str, queue: u32, from: u64) -> Option<u64> {
+        let Reset { offset, is_reported } = self.0.lock().get_mut(topic)?.remove(&queue)?;
+        (!is_reported || offset != from).then_some(offset)
     }
 }
 

@@ -27,10 +27,18 @@ pub(super) async fn query(caller: &Caller, request: &Command) -> Result<Command>
     let group = request.fields.get("consumerGroup");
     names::group(group)?;
     let (topic, reader, queue) = open(caller, request, group).await?;
-    // A client asks when it takes a queue over, so the answer includes any reset.
-    caller.consumer(group).and_then(|it| it.membership.resets.take(&topic.resource.name, queue));
+    let name = &topic.resource.name;
+    let resets = caller.consumer(group).map(|it| it.membership.resets.clone()).unwrap_or_default();
+    // A client that has not pulled yet has no position of its own, so the answer tells it of any reset.
+    if !reader.started.lock().contains(&queue) {
+        resets.forget(name, queue);
+    }
+    let target = resets.get(name, queue);
     let find = async {
         let committed = reader.handle.committed(queue).await?;
+        if let Some((target, offset)) = target.zip(committed) {
+            resets.reported(name, queue, target, offset);
+        }
         if committed.is_some() || request.fields.get("setZeroIfNotFound") == "false" {
             return Ok(committed);
         }
@@ -54,7 +62,10 @@ pub(super) async fn commit(cx: &Context, caller: &Caller, request: &Command) -> 
     let (_in_progress, group) = (cx.commits.read().await, request.fields.get("consumerGroup"));
     names::group(group)?;
     let (topic, reader, queue) = open(caller, request, group).await?;
-    if caller.consumer(group).is_some_and(|it| it.membership.resets.has(&topic.resource.name, queue)) {
+    if caller
+        .consumer(group)
+        .is_some_and(|it| it.membership.resets.get(&topic.resource.name, queue).is_some())
+    {
         return Ok(Command::default());
     }
     // Clients send -1 for a queue of which they have read nothing.

@@ -93,11 +93,11 @@ pub(super) async fn pull(
     if let Some(reason) = consumer.as_ref().and_then(|it| it.refusal) {
         return Err(ResponseCode::NoPermission.with(reason));
     }
-    let reset = || consumer.as_ref()?.membership.resets.take(&topic.resource.name, queue);
+    let from = fetch.from;
+    let reset = || consumer.as_ref()?.membership.resets.take(&topic.resource.name, queue, from);
     if let Some(offset) = reset() {
         return Box::pin(moved_to(&topic, &reader, queue, offset)).await;
     }
-    let from = fetch.from;
     let has_retries = consumer.as_ref().is_some_and(|it| it.has_retries);
     if !reader.started.lock().contains(&queue) {
         Box::pin(start(
