@@ -24,6 +24,7 @@ class DistantRegistry(ThreadingHTTPServer):
         self.by_id: dict[int, list[dict[str, Any]]] = {}
         self.broken: set[str] = set()
         self.hides_ids = False
+        self.schemas_per_page = PAGE
         self.admitted: deque[float] = deque()
         self.throttled = 0
         self.lock = threading.Lock()
@@ -68,6 +69,9 @@ class DistantRegistry(ThreadingHTTPServer):
                 return 500, {}
             case ["schemas", "ids", *_] if self.hides_ids:
                 return 403, {}
+            case ["schemas"]:
+                latest = [versions[-1] for _, versions in sorted(self.subjects.items()) if versions]
+                return 200, latest[int(query["offset"][0]) :][: min(int(query["limit"][0]), self.schemas_per_page)]
             case ["subjects"]:
                 return 200, sorted(self.subjects)[int(query.get("offset", ["0"])[0]) :][:PAGE]
             case ["subjects", subject, "versions"]:

@@ -126,6 +126,19 @@ def test_a_promotion_finds_a_version_that_the_next_ids_do_not_show(
     assert has(mirror, "schemas/ids/8")
 
 
+def test_a_promotion_finds_such_versions_among_many_subjects(source: Kafka, mirror: Mirror, registry: DistantRegistry) -> None:
+    topic = source.topic()
+    registry.schemas_per_page = 40
+    for number in range(101):
+        registry.add(f"com.example.R{number}", record(f"R{number}"))
+    start(mirror, source, registry, topic)
+    wait_until(lambda: status(mirror)["schemas"] == {"subjects": 101, "pending": 0}, "the first pass has ended")
+    registry.add("com.example.R98", record("R0"), 1, guid=registry.by_id[1][0]["guid"])
+    registry.add("com.example.R99", record("Newest"), 500)
+    mirror.run("promote", topic)
+    assert [copied(mirror, f"subjects/com.example.R{number}/versions/2")["id"] for number in (98, 99)] == [1, 500]
+
+
 def test_a_promotion_reports_a_failed_subject_that_its_topic_may_use(
     source: Kafka, mirror: Mirror, registry: DistantRegistry
 ) -> None:

@@ -24,6 +24,8 @@ const THROTTLED: Backoff = Backoff::new(Duration::from_millis(200), Duration::fr
 const THROTTLED_ATTEMPTS: usize = 10;
 /// A list of this many subjects may be only the first page.
 const PAGE_MIN: usize = 1000;
+/// A page of schemas includes their texts.
+const SCHEMAS_PER_PAGE: usize = 250;
 const SUBJECTS_MAX: usize = 500_000;
 const DEFAULT_CONTEXT: &str = ".";
 
@@ -52,6 +54,20 @@ struct RemoteConfig {
 #[derive(Deserialize)]
 struct RemoteUse {
     subject: String,
+}
+
+#[derive(Deserialize)]
+struct ListedVersion {
+    subject: String,
+    version: u32,
+    id: u32,
+}
+
+/// Identifies the newest version of a subject.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Latest {
+    pub(super) number: u32,
+    pub(super) id: u32,
 }
 
 /// The subjects of the source, including soft deleted ones.
@@ -168,6 +184,30 @@ impl<'a> Registry<'a> {
             };
         }
         Ok(listing)
+    }
+
+    /// The newest version of each subject, including soft deleted ones.
+    pub(super) async fn latest_versions(&self) -> Result<HashMap<String, Latest>> {
+        let mut all = HashMap::new();
+        let mut offset = 0;
+        loop {
+            let path =
+                format!("schemas?latestOnly=true&deleted=true&offset={offset}&limit={SCHEMAS_PER_PAGE}");
+            let page: Vec<ListedVersion> =
+                self.get(&path).await?.context("the registry has no list of schemas")?;
+            offset += page.len();
+            ensure!(offset <= SUBJECTS_MAX, "the registry has more than {SUBJECTS_MAX} subjects");
+            let known = all.len();
+            all.extend(page.into_iter().map(|it| (it.subject, Latest { number: it.version, id: it.id })));
+            // Some registries ignore the offset, or shorten the page.
+            if all.len() == known {
+                break;
+            }
+        }
+        Ok(all
+            .iter()
+            .filter_map(|(name, latest)| Some((self.unqualified(name).ok()?.to_owned(), *latest)))
+            .collect())
     }
 
     /// The version numbers of a subject, including soft deleted ones.

@@ -2,15 +2,16 @@
 //!
 //! A pass compares every subject, which takes minutes in a large registry. Between and during passes, changes are
 //! found with a few requests: a new subject by the list of names, and a new schema by asking for the next ids.
+//! That misses a version which reuses or skips ids, so a promotion compares the latest versions instead.
 
 use super::link::Link;
-use super::registry::{Listing, Pace, Registry};
+use super::registry::{Latest, Listing, Pace, Registry};
 use super::subject::{SubjectCopy, copy_level};
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
 use geminga_broker_schema::subjects::Subjects;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,7 +28,7 @@ const RETRIED_MAX: usize = 10;
 const PROBES_MAX: usize = 100;
 /// The newest ids may have been deleted, so a search ends only after this many unused ones.
 const UNUSED_IDS: u32 = 3;
-/// A promotion that needs at most this many subjects compares them even if no change was found.
+/// A promotion that needs at most this many subjects reads each. Among more, the list of all schemas shows the changes.
 const PROMOTION_CHECKS_MAX: usize = 100;
 /// A promotion is refused at once if it would have to copy more subjects.
 const PROMOTION_COPIES_MAX: usize = 200;
@@ -35,7 +36,7 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(12);
 
 enum Outcome {
     Pending,
-    Copied,
+    Copied(Option<Latest>),
     Failed { reason: String, at: Instant },
 }
 
@@ -135,6 +136,18 @@ impl State {
             .collect()
     }
 
+    /// Marks the needed subjects as pending unless their `latest` version is copied, and returns them.
+    fn outdated(&mut self, needed: &BTreeSet<String>, latest: &HashMap<String, Latest>) -> Vec<String> {
+        let mut due = Vec::new();
+        for (name, outcome) in self.subjects.iter_mut().filter(|(name, _)| needed.contains(*name)) {
+            if !matches!(outcome, Outcome::Copied(Some(copy)) if latest.get(name) == Some(copy)) {
+                *outcome = Outcome::Pending;
+                due.push(name.clone());
+            }
+        }
+        due
+    }
+
     fn due_for_retry(&self) -> Vec<String> {
         let mut failed = Vec::new();
         for (name, outcome) in &self.subjects {
@@ -162,10 +175,10 @@ impl Schemas<'_> {
     }
 
     async fn copy_subject(&self, own: &Subjects, name: &str) {
-        let checks_latest = !matches!(self.state.lock().subjects.get(name), Some(Outcome::Copied));
+        let checks_latest = !matches!(self.state.lock().subjects.get(name), Some(Outcome::Copied(_)));
         let mut copy = SubjectCopy::new(&self.registry, own);
         let outcome = match copy.run(name, checks_latest).await {
-            Ok(()) => Outcome::Copied,
+            Ok(latest) => Outcome::Copied(latest),
             Err(error) => {
                 let reason = format!("{error:#}");
                 self.link.report(error.context(format!("subject {name:?}")));
@@ -184,18 +197,14 @@ impl Schemas<'_> {
         Ok(())
     }
 
-    /// Marks the subjects that have new schemas as pending. Returns whether it has found them all.
-    async fn find_changes(&self) -> bool {
-        self.probe_ids().await.map_err(|error| self.link.report(error)).unwrap_or(false)
-    }
-
-    async fn probe_ids(&self) -> Result<bool> {
-        let Some(mut id) = self.state.lock().next_id else { return Ok(false) };
+    /// Marks the subjects that have new schemas as pending.
+    async fn probe_ids(&self) -> Result<()> {
+        let Some(mut id) = self.state.lock().next_id else { return Ok(()) };
         let mut probes = 0;
         while probes < PROBES_MAX {
             let highest = self.state.lock().ids.last().copied().unwrap_or(0);
             if id > highest.saturating_add(UNUSED_IDS) || id == u32::MAX {
-                return Ok(true);
+                break;
             }
             if !self.state.lock().ids.contains(&id) {
                 probes += 1;
@@ -209,7 +218,7 @@ impl Schemas<'_> {
             let mut state = self.state.lock();
             state.next_id = state.next_id.max(Some(id.min(highest.saturating_add(1))));
         }
-        Ok(false)
+        Ok(())
     }
 
     async fn copy_changes(&self) -> Result<()> {
@@ -217,7 +226,7 @@ impl Schemas<'_> {
         copy_level(&self.registry, &self.own().await?, None).await?;
         let is_first = self.state.lock().subjects.is_empty();
         let mut due = self.state.lock().replace_subjects(listing);
-        self.find_changes().await;
+        self.probe_ids().await.unwrap_or_else(|error| self.link.report(error));
         {
             let state = self.state.lock();
             if state.next_id.is_some() {
@@ -265,19 +274,19 @@ impl Schemas<'_> {
         let listing = self.registry.list().await?;
         self.state.lock().replace_subjects(listing);
         copy_level(&self.registry, &self.own().await?, None).await?;
-        let knows_changes = self.find_changes().await;
         let needed = self.state.lock().needed_by(topics);
-        let mut due = Vec::new();
-        for (name, outcome) in
-            self.state.lock().subjects.iter_mut().filter(|(name, _)| needed.contains(*name))
-        {
-            if needed.len() <= PROMOTION_CHECKS_MAX {
-                *outcome = Outcome::Pending;
-            }
-            if !knows_changes || !matches!(outcome, Outcome::Copied) {
-                due.push(name.clone());
+        let mut latest = HashMap::new();
+        if needed.len() > PROMOTION_CHECKS_MAX {
+            match self.registry.latest_versions().await {
+                Ok(listed) => latest = listed,
+                Err(error) => ensure!(
+                    needed.len() <= PROMOTION_COPIES_MAX,
+                    "cannot check {} subjects for new versions: {error:#}. Allow that request, or promote by force",
+                    needed.len()
+                ),
             }
         }
+        let due = self.state.lock().outdated(&needed, &latest);
         ensure!(
             due.len() <= PROMOTION_COPIES_MAX,
             "{} subjects are still to be compared. Try again later",

@@ -1,6 +1,6 @@
 //! Copies one subject of the source's registry, with its ids, GUIDs, version numbers and compatibility level.
 
-use super::registry::{Registry, RemoteVersion};
+use super::registry::{Latest, Registry, RemoteVersion};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use geminga_broker_schema::subjects::{
     Imported, Origin, Reference, Schema, SubjectError, Subjects, Version, registration, settings,
@@ -46,8 +46,8 @@ impl<'a> SubjectCopy<'a> {
     }
 
     /// Adds the versions that are missing here. `checks_latest` also compares the latest one, which differs if
-    /// the source has deleted the subject permanently and used its name again.
-    pub(super) async fn run(&mut self, subject: &str, checks_latest: bool) -> Result<()> {
+    /// the source has deleted the subject permanently and used its name again. Returns the copy of the latest version.
+    pub(super) async fn run(&mut self, subject: &str, checks_latest: bool) -> Result<Option<Latest>> {
         let mut numbers = self.registry.numbers(subject).await?;
         let latest = numbers.last().copied();
         let mut copied = self.own_versions(subject).await?;
@@ -64,7 +64,10 @@ impl<'a> SubjectCopy<'a> {
                 outcome = outcome.and(self.copy_version(subject, version.number).await);
             }
         }
-        outcome.and(copy_level(self.registry, self.own, Some(subject)).await)
+        outcome.and(copy_level(self.registry, self.own, Some(subject)).await)?;
+        let copy =
+            self.own_versions(subject).await?.into_iter().find(|version| Some(version.number) == latest);
+        Ok(copy.map(|Version { number, id, .. }| Latest { number, id }))
     }
 
     /// Copies a version after those that it refers to.
