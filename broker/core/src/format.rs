@@ -179,6 +179,11 @@ pub trait EntryFormat: Send + Sync {
         None
     }
 
+    /// Builds the same entry with another Pulsar schema, or without one.
+    fn with_schema_version(&self, _payload: &Bytes, _version: Option<SchemaVersion>) -> Option<Bytes> {
+        None
+    }
+
     /// The transaction in which the entry was written. An entry that is published in one must name it.
     fn transaction(&self, _payload: &Bytes) -> Option<TransactionId> {
         None

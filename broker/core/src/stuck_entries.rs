@@ -3,7 +3,7 @@
 //! | Hold | Release |
 //! |---|---|
 //! | The placeholder of a topic that only Kafka's groups read | It follows the lowest offset that they have committed. |
-//! | An entry that a reader cannot decode | It is copied to a topic of its own, and then acknowledged. A crash can repeat the copy. |
+//! | An entry that a reader cannot decode | It is copied to a topic of its own with its schema, and then acknowledged. A crash can repeat the copy. |
 
 use crate::client::{BrokerClient, Client};
 use crate::core::Core;
@@ -15,8 +15,10 @@ use crate::session::Session;
 use crate::topic::{
     AdminRequest, Holds, NewBatch, ReadEntry, SeekTarget, TopicHolds, UNREADABLE_SUBSCRIPTION,
 };
+use bytes::Bytes;
 use futures::StreamExt as _;
 use geminga_bookie_client::entry::{HEADER_LEN, Header};
+use geminga_broker_catalog::SchemaCompatibility;
 use geminga_broker_catalog::reserved::UNREADABLE_PREFIX;
 use geminga_broker_rpc::{Key, Kind, Message, Opening, Router as _, Stream, WithBody};
 use geminga_common::error::Code;
@@ -132,8 +134,9 @@ async fn move_unreadable(
         };
         positions.push(at);
         for position in positions.iter().filter(|_| !is_copied) {
-            let Some(ReadEntry { entry, .. }) = topic.read(*position).await? else { continue };
-            stream.sender.send(WithBody(Copied(entry.header.encode()), entry.payload));
+            let Some(read) = topic.read(*position).await? else { continue };
+            let payload = copy_schema(core, &read, topic.name(), &target).await?;
+            stream.sender.send(WithBody(Copied(read.entry.header.encode()), payload));
             stream.receive().await.ok_or(TopicError::NotReady)?;
         }
         topic.release(positions).await?;
@@ -143,6 +146,34 @@ async fn move_unreadable(
         "messages that cannot be decoded were moved; read them with a Pulsar client"
     );
     Ok(())
+}
+
+/// Registers the entry's schema with the target, and returns a payload that names its version there. If the schema is deleted
+/// or refused, the entry moves without it.
+async fn copy_schema(
+    core: &Core,
+    read: &ReadEntry,
+    source: &TopicName,
+    target: &TopicName,
+) -> Result<Bytes, TopicError> {
+    let payload = &read.entry.payload;
+    let Ok(format) = core.topics.context.formats.of(read.entry.header.kind) else {
+        return Ok(payload.clone());
+    };
+    let Some(version) = format.schema_version(payload) else { return Ok(payload.clone()) };
+    let mut copy = None;
+    if let Some(stored) = core.schemas.get(&source.base(), version).await.map_err(TopicError::schema)? {
+        let added =
+            core.schemas.get_or_create(target, &stored.schema, SchemaCompatibility::AlwaysCompatible, true);
+        match added.await.map_err(TopicError::schema) {
+            Ok(version) => copy = Some(version),
+            Err(error @ (TopicError::IncompatibleSchema(_) | TopicError::TenantLimit(_))) => {
+                tracing::warn!(code = %Code::MESSAGE_UNREADABLE, %target, %error, "a message moves without its schema");
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(format.with_schema_version(payload, copy).unwrap_or_else(|| payload.clone()))
 }
 
 async fn store_copies(

@@ -8,10 +8,12 @@ from pathlib import Path
 import pulsar
 import pytest
 from confluent_kafka import TopicPartition
+from pulsar.schema import AvroSchema, Integer, Record, String
 
 from e2e.kafka.clients import Kafka, commit, pulsar_client
 from e2e.nsq.client import Nsq
 from harness.names import NAMESPACE, TOPICS, payloads, unique
+from harness.rest import request
 from harness.security import write_key
 from harness.server import Server
 from harness.waiting import TIMEOUT_S, wait_until
@@ -41,14 +43,26 @@ def test_messages_for_a_first_channel_leave_once_all_kafka_groups_have_read_them
         assert nsq.subscribe(topic).take(10) == payloads(30)[20:]
 
 
+class Order(Record):
+    item = String()
+
+
+class CountedOrder(Record):
+    count = Integer()
+    item = String()
+
+
 def test_an_undecodable_entry_moves_to_a_topic_of_its_own(server: Server, tmp_path: Path) -> None:
     write_key(tmp_path, "rsa")
     keys = pulsar.CryptoKeyReader(str(tmp_path / "rsa.pub"), str(tmp_path / "rsa.key"))
     topic = unique("mixed")
     later = [random.Random(number).randbytes(900_000) for number in range(20)]
     with Nsq(server.address_of("nsq")) as nsq, pulsar_client(server.url) as client:
+        server.rest("PUT", f"namespaces/{NAMESPACE}/schemaCompatibilityStrategy", "ALWAYS_COMPATIBLE")
+        client.create_producer(topic, schema=AvroSchema(Order)).close()
+        encrypted = client.create_producer(topic, schema=AvroSchema(CountedOrder), encryption_key="key", crypto_key_reader=keys)
         nsq.subscribe(topic)
-        client.create_producer(topic, batching_enabled=False, encryption_key="key", crypto_key_reader=keys).send(b"secret")
+        encrypted.send(CountedOrder(count=2, item="secret"))
         with closing(client.create_producer(topic, batching_enabled=False)) as producer:
             for body in later:
                 producer.send(body)
@@ -56,6 +70,13 @@ def test_an_undecodable_entry_moves_to_a_topic_of_its_own(server: Server, tmp_pa
         stats = f"{TOPICS}/{topic}/stats"
         wait_until(lambda: server.rest("GET", stats)["subscriptions"]["main"]["msgBacklog"] == 0, "the entry is released")
     server.restart()
+    server.rest("DELETE", f"{TOPICS}/{topic}?force=true")
+    moved = f"{NAMESPACE}/__unreadable-{topic}"
     with pulsar_client(server.url) as client:
-        consumer = client.subscribe(f"{NAMESPACE}/__unreadable-{topic}", "__unreadable", crypto_key_reader=keys)
-        assert consumer.receive(TIMEOUT_S * 1000).data() == b"secret"
+        consumer = client.subscribe(moved, "__unreadable", schema=AvroSchema(CountedOrder), crypto_key_reader=keys)
+        message = consumer.receive(TIMEOUT_S * 1000)
+        assert message.value().item == "secret"
+        version = int.from_bytes(message.schema_version().encode(), "big")
+        assert "CountedOrder" in server.rest("GET", f"schemas/{moved}/schema/{version}")["data"]
+    status, refusal = request(server.http, "DELETE", f"/admin/v2/namespaces/{NAMESPACE}")
+    assert status == 409 and moved in str(refusal)

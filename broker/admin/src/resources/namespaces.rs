@@ -85,6 +85,16 @@ async fn delete(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult 
         Err(NamespaceError::NamespaceNotFound(_)) => {
             Err(RestError::not_found(format!("Namespace {name} does not exist.")))
         }
+        Err(error @ NamespaceError::NamespaceNotEmpty(_)) => {
+            let topics = all_topics(rest, name, DomainMode::Persistent).await?;
+            let Some(hidden) = topics.iter().find(|topic| !is_listed(topic)) else {
+                return Err(error.into());
+            };
+            Err(RestError::conflict(format!(
+                "{error}. It has the system topic {}. List such topics with includeSystemTopic=true, and delete them.",
+                hidden.base()
+            )))
+        }
         other => Ok(other.map(|()| NoContent)?),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{batches, conversion};
 use base64::Engine as _;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_broker_core::format::{
     EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Remainder, Removal, UndeclaredIds,
@@ -15,8 +15,10 @@ use geminga_broker_schema::SchemaVersion;
 use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
 use geminga_proto::metadata_view::MetadataView;
-use geminga_proto::payload::parse_payload;
+use geminga_proto::payload::{encode_payload, parse_payload};
+use geminga_proto::pulsar::MessageMetadata;
 use geminga_proto::replication::{source_incarnation, source_positions};
+use prost::Message as _;
 
 /// Parses entries that Pulsar clients have published.
 pub struct PulsarFormat;
@@ -50,6 +52,15 @@ impl EntryFormat for PulsarFormat {
     fn schema_version(&self, payload: &Bytes) -> Option<SchemaVersion> {
         let parts = parse_payload(payload.clone()).ok()?;
         SchemaVersion::from_bytes(MetadataView::parse(parts.metadata()).ok()?.schema_version?)
+    }
+
+    fn with_schema_version(&self, payload: &Bytes, version: Option<SchemaVersion>) -> Option<Bytes> {
+        let parts = parse_payload(payload.clone()).ok()?;
+        let mut metadata = MessageMetadata::decode(parts.metadata()).ok()?;
+        metadata.schema_version = version.map(SchemaVersion::to_bytes);
+        let mut entry = BytesMut::new();
+        encode_payload(&metadata, parts.payload(), &mut entry);
+        Some(entry.freeze())
     }
 
     fn transaction(&self, payload: &Bytes) -> Option<TransactionId> {
