@@ -11,9 +11,11 @@ use crate::query::{Query, QueryKind};
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, StatusCode, Uri, header};
+use futures::TryStreamExt as _;
 use geminga_broker_catalog::lenient_json;
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
+use geminga_common::low_priority::INLINE_BYTES;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -273,12 +275,31 @@ async fn read_body(headers: &HeaderMap, body: Body, max: usize) -> Result<Bytes,
     if body.size_hint().lower() > max as u64 {
         return Err(too_large());
     }
-    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, max)).await;
+    let read = tokio::time::timeout(BODY_TIMEOUT, collect(body, max)).await;
     let late = |_| {
         let text = format!("the request body did not arrive within {} s", BODY_TIMEOUT.as_secs());
         RestError::new(StatusCode::REQUEST_TIMEOUT, text)
     };
-    read.map_err(late)?.map_err(|_| too_large())
+    read.map_err(late)?.ok_or_else(too_large)
+}
+
+/// `None` if the body is incomplete or too large. Other tasks run between its parts, because copying a megabyte at once
+/// would delay their messages.
+async fn collect(body: Body, max: usize) -> Option<Bytes> {
+    let mut all = Vec::with_capacity(body.size_hint().lower() as usize);
+    let mut frames = body.into_data_stream();
+    while let Some(frame) = frames.try_next().await.ok()? {
+        if all.len() + frame.len() > max {
+            return None;
+        }
+        for part in frame.chunks(INLINE_BYTES) {
+            if all.len() >= INLINE_BYTES {
+                tokio::task::yield_now().await;
+            }
+            all.extend_from_slice(part);
+        }
+    }
+    Some(all.into())
 }
 
 pub(super) fn tenant_of(text: &str) -> Result<TenantName, RestError> {

@@ -145,7 +145,7 @@ async fn import(
     OwnTenant(tenant): &OwnTenant,
 ) -> RestResult<Either<NoContent, Json<Value, 400>>> {
     let only = req.has_param("vhost").then(|| name(req, "vhost")).transpose()?;
-    let body = req.body().to_vec();
+    let body = req.body().clone();
     let parsed = rest.forwarder.core.tenant_pool().run(tenant, move || parse(&body)).await;
     let given = parsed.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))??;
     let describe = |section| json!({ "section": section, "vhost": null, "name": null, "reason": "the section is unknown" });

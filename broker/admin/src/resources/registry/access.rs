@@ -17,7 +17,7 @@ const SUBJECT_BYTES_MAX: usize = 512;
 /// The registry of an existing namespace.
 pub(super) struct Registry {
     pub(super) subjects: Subjects,
-    namespace: NamespaceName,
+    pub(super) namespace: NamespaceName,
 }
 
 impl Extract for Registry {

@@ -2,12 +2,14 @@
 
 use super::access::Registry;
 use super::errors::{INVALID_SCHEMA, coded};
+use crate::api::ApiError;
 use crate::json_size;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::state::Rest;
 use geminga_broker_schema::subjects::{Format, Imported, Origin, Reference, Schema, Version, serialized};
+use geminga_common::low_priority::INLINE_BYTES;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -24,8 +26,8 @@ pub(super) const PAGE: [Query; 2] = [
 pub(super) type Answer = RestResult<Json<Value>>;
 
 /// The body as an object. Confluent's registry accepts it with any content type.
-pub(super) fn object(req: &Request) -> RestResult<Map<String, Value>> {
-    let body = serde_json::from_slice::<Map<String, Value>>(&json_size::check(req.body())?);
+pub(super) fn object(body: &[u8]) -> RestResult<Map<String, Value>> {
+    let body = serde_json::from_slice::<Map<String, Value>>(&json_size::check(body)?);
     let mut body =
         body.map_err(|error| RestError::bad_request(format!("the body is not a JSON object: {error}")))?;
     body.retain(|_, value| !is_empty(value));
@@ -53,16 +55,30 @@ struct SchemaBody {
     version: Option<i32>,
 }
 
-/// The schema in the body. The client must be allowed to read those that it refers to.
-pub(super) fn schema(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<(Schema, Imported)> {
-    let body = object(req)?;
+fn parse_schema(body: &[u8]) -> RestResult<SchemaBody> {
+    let body = object(body)?;
     if let Some(field) =
         ["metadata", "ruleSet", "schemaTagsToAdd"].into_iter().find(|it| body.contains_key(*it))
     {
         return Err(coded(INVALID_SCHEMA, format!("{field} is not supported")));
     }
-    let body: SchemaBody = serde_json::from_value(body.into())
-        .map_err(|it| coded(INVALID_SCHEMA, format!("Invalid schema: {it}")))?;
+    serde_json::from_value(body.into()).map_err(|it| coded(INVALID_SCHEMA, format!("Invalid schema: {it}")))
+}
+
+/// The schema in the body. The client must be allowed to read those that it refers to.
+pub(super) async fn schema(
+    rest: &Rest,
+    req: &Request,
+    registry: &Registry,
+) -> RestResult<(Schema, Imported)> {
+    let bytes = req.body().clone();
+    let body = if bytes.len() < INLINE_BYTES {
+        parse_schema(&bytes)?
+    } else {
+        let parsed =
+            rest.forwarder.core.tenant_pool().run(registry.namespace.tenant(), move || parse_schema(&bytes));
+        parsed.await.map_err(|stopped| ApiError::Unavailable(stopped.to_string()))??
+    };
     body.references.iter().try_for_each(|it| registry.check(rest, &it.subject, false))?;
     let positive = |number: Option<i32>| number.filter(|it| *it > 0).map(|it| it as u32);
     let imported = Imported { id: positive(body.id), number: positive(body.version), origin: Origin::Client };

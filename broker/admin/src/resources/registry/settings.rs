@@ -91,7 +91,8 @@ async fn get_config(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
 }
 
 async fn set_config(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
-    let (body, mut given) = (object(req)?, Settings::default());
+    let body = object(req.body())?;
+    let mut given = Settings::default();
     let levels = "the level must be NONE, BACKWARD, FORWARD or FULL; the last three may end in _TRANSITIVE";
     for (field, value) in &body {
         match (field.as_str(), value) {
@@ -125,7 +126,7 @@ async fn get_mode(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
 
 async fn set_mode(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     let invalid = || coded(INVALID_MODE, "the mode must be READWRITE, READONLY, READONLY_OVERRIDE or IMPORT");
-    let given: Mode = object(req)?.get("mode").and_then(named).ok_or_else(invalid)?;
+    let given: Mode = object(req.body())?.get("mode").and_then(named).ok_or_else(invalid)?;
     change(rest, req, registry, &|settings| settings.mode = Some(given)).await?;
     Ok(Json(json!({ "mode": given })))
 }

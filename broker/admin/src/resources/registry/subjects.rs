@@ -101,13 +101,15 @@ async fn referrers(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
 }
 
 async fn find(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
-    let (name, (schema, _)) = (registry.readable(rest, req)?, bodies::schema(rest, req, registry)?);
+    let name = registry.readable(rest, req)?;
+    let (schema, _) = bodies::schema(rest, req, registry).await?;
     let version = registration::find(&registry.subjects, &name, schema, req.flag(DELETED)).await?;
     Ok(Json(describe_version(req, registry, &name, &version).await?))
 }
 
 async fn register(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
-    let (name, (schema, imported)) = (subject(req)?, bodies::schema(rest, req, registry)?);
+    let name = subject(req)?;
+    let (schema, imported) = bodies::schema(rest, req, registry).await?;
     registry.check(rest, &name, true)?;
     require_level(rest).await?;
     registry.join(rest, &name).await?;
@@ -117,7 +119,8 @@ async fn register(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
 }
 
 async fn compatibility(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
-    let (name, (schema, _)) = (registry.readable(rest, req)?, bodies::schema(rest, req, registry)?);
+    let name = registry.readable(rest, req)?;
+    let (schema, _) = bodies::schema(rest, req, registry).await?;
     registry.join(rest, &name).await?;
     let conflicts = registration::test(&registry.subjects, &name, schema, selector(req)?).await?;
     let mut body = json!({ "is_compatible": conflicts.is_empty() });
