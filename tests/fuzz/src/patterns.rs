@@ -21,6 +21,7 @@ const SEEDS: &[(&str, u8, [&str; 2])] = &[
         3,
         [r##"a LIKE '%x_y%' ESCAPE '!' AND (a IN ('b') OR NOT a + 1 BETWEEN 2 AND 3.5)"##, r##"1x2y"##],
     ),
+    ("jms", 4, [r##"JMSPriority > 0x3L AND (a LIKE 'x%' OR JMSType IS NULL OR -1.5e2f < 07)"##, r##"xy"##]),
 ];
 
 /// Has one value as its key and as its property `a`.
@@ -46,7 +47,7 @@ pub fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(text);
     let (pattern, value) = text.split_once('\0').unwrap_or((&text, ""));
     let name = &value[..value.floor_char_boundary(NAME_MAX)];
-    within_request_limits(|| match mode % 4 {
+    within_request_limits(|| match mode % 5 {
         0 => name_pattern(pattern, Classes::Ascii, name),
         1 => name_pattern(pattern, Classes::Unicode, name),
         2 => {
@@ -55,7 +56,8 @@ pub fn run(data: &[u8]) {
                 .zip(TopicName::parse(name).ok())
                 .map(|(it, topic)| it.matches(&topic))
         }
-        _ => _ = Filter::parse(pattern).map(|filter| filter.matches(&Sample(value))),
+        3 => _ = Filter::parse(pattern).map(|filter| filter.matches(&Sample(value))),
+        _ => _ = Filter::parse_jms(pattern).map(|filter| filter.matches(&Sample(value))),
     });
 }
 

@@ -52,7 +52,10 @@ impl Filter {
     }
 
     /// Parses a JMS selector, which has header fields and Java's literals, and never converts strings.
-    pub(crate) fn parse_jms(text: &str) -> Result<Self, FilterError> {
+    ///
+    /// # Errors
+    /// As for [`Self::parse`].
+    pub fn parse_jms(text: &str) -> Result<Self, FilterError> {
         Self::parse_dialect(text, true)
     }
 
