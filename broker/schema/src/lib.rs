@@ -13,7 +13,7 @@
 //! | `json_schema`, `proto_file` | the formats of subjects, besides `avro` |
 //! | `history` | joins a topic's schemas with its subject, and converts the headers of records |
 //! | `values` | Avro and Protobuf values to and from JSON |
-//! | `protobuf_names` | limits the memory of linking Protobuf files |
+//! | [`json_size`], `protobuf_names` | limit the memory of parsing JSON and of linking Protobuf files |
 //! | `checker` | runs parsing and comparison in the tenant pool, within a work limit |
 
 mod avro;
@@ -23,6 +23,7 @@ mod definition;
 mod error;
 mod history;
 mod json_schema;
+pub mod json_size;
 mod key_value;
 mod proto_file;
 mod protobuf;

@@ -30,6 +30,13 @@ def json_doubling(size: int, variant: int) -> str:
     return json.dumps({"$ref": "#/$defs/d0", "$defs": definitions | {f"d{size}": {"maximum": variant}}})
 
 
+def json_repeated(size: int, variant: int, part: object) -> str:
+    """The second variant compares one large part with each of the first one's many properties."""
+    if variant:
+        return json.dumps({"additionalProperties": {"anyOf": [part, {}]}})
+    return json.dumps({"properties": {f"p{n}": {} for n in range(size)}})
+
+
 def each(size: int, template: str) -> str:
     return "".join(template.replace("#", str(number + 1)) for number in range(size))
 
@@ -48,6 +55,7 @@ SCHEMAS: dict[str, Callable[[int, int], str]] = {
     ),
     "AVRO depth": lambda size, variant: nested(size, lambda inner, level: record(f"r{level}", inner), number_type(variant)),
     "AVRO doubling": avro_doubling,
+    "AVRO small objects": lambda size, variant: json.dumps(record("r", notes=[{"": {"": {"": variant}}}] * size)),
     "JSON properties": lambda size, variant: json.dumps({"properties": {f"p{n}": {"maximum": variant} for n in range(size)}}),
     "JSON choices": lambda size, variant: json.dumps({"oneOf": [{"const": n + variant} for n in range(size)]}),
     "JSON enum": lambda size, variant: json.dumps({"enum": [[n] for n in range(size + variant)]}),
@@ -57,6 +65,14 @@ SCHEMAS: dict[str, Callable[[int, int], str]] = {
     ),
     "JSON depth": lambda size, variant: nested(size, lambda inner, _: {"anyOf": [inner, {"type": "null"}]}, {"maximum": variant}),
     "JSON doubling": json_doubling,
+    "JSON large constant": lambda size, variant: json_repeated(size, variant, {"const": [0] * size}),
+    "JSON long type list": lambda size, variant: json_repeated(size, variant, {"type": ["null"] * size}),
+    "JSON long names": lambda size, variant: json_repeated(size, variant, {"properties": {"p" * 4000: {}}}),
+    "JSON dependencies": lambda size, variant: json_repeated(size, variant, {"dependencies": {"a": [*map(str, range(size))]}}),
+    "JSON reordered choices": lambda size, variant: json.dumps(
+        {"oneOf": [{"const": n} for n in range(size)][:: 1 - 2 * variant]}
+    ),
+    "JSON small objects": lambda size, variant: json.dumps({"notes": [{"": {"": {"": variant}}}] * size}),
     "PROTOBUF fields": lambda size, variant: "message M{" + each(size + variant, "optional int32 f#=#;") + "}",
     "PROTOBUF values": lambda size, variant: "enum E{" + each(size + variant, "V#=#;") + "}",
     "PROTOBUF reserved": lambda size, variant: "message M{" + each(size + variant, "reserved #;") + "}",

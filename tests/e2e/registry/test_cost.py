@@ -63,6 +63,19 @@ def test_long_names_are_not_copied_without_limit(url: str, bounded_memory: None,
     assert compatibility(url, body) == ({"is_compatible": True} if is_valid else INVALID)
 
 
+@pytest.mark.parametrize("kind", ["AVRO", "JSON"])
+def test_the_objects_of_a_schema_and_its_references_are_limited(url: str, kind: str) -> None:
+    def attempt(subject: str, objects: int, *referenced: str) -> object:
+        head = {"type": "fixed", "name": subject, "size": 1} if kind == "AVRO" else {}
+        references = [{"name": it, "subject": it, "version": 1} for it in referenced]
+        body = {"schemaType": kind, "schema": json.dumps(head | {"notes": [{"": 0}] * (objects - 1)}), "references": references}
+        return request(url, "POST", f"subjects/{subject}/versions", body)
+
+    assert attempt("large", 40_001) == INVALID
+    assert INVALID not in (attempt("large", 40_000), attempt("small", 1))
+    assert attempt("small", 1, "large") == attempt("other", 1, "large") == INVALID
+
+
 @pytest.mark.parametrize("is_nested", [False, True])
 def test_a_pulsar_schema_has_the_same_limit(server: Server, namespace: str, is_nested: bool) -> None:
     def field(number: int, content: bytes) -> bytes:

@@ -95,6 +95,8 @@ fn joined(data: &[u8], references: &[(String, String)]) -> Result<Value, String>
 
 /// Applies the limit that a stored definition may exceed. It leaves all other errors to the parser.
 pub(crate) fn check_new(data: &[u8], references: &[(String, String)]) -> Result<(), String> {
+    let texts = references.iter().map(|(_, text)| text.as_bytes()).chain([data]);
+    crate::json_size::check_schema(texts.map(without_comments))?;
     joined(data, references).map_or(Ok(()), |definition| check_names(&definition))
 }
 

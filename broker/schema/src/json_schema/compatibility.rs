@@ -10,7 +10,7 @@
 
 use super::constraints::{conflict, has_type};
 use super::patterns::Patterns;
-use super::{JsonSchema, Node, TYPES};
+use super::{JsonSchema, Node, TYPES, cost};
 use crate::avro::{Budget, Unreadable};
 use crate::error::excerpt;
 use serde_json::Value;
@@ -21,6 +21,8 @@ use std::collections::{BTreeSet, HashSet};
 const DEPTH_MAX: usize = 100;
 /// The steps for describing why an attempt has failed.
 const REFUSAL_STEPS: usize = 4;
+/// An error shows less of a path than this.
+const PATH_BYTES_MAX: usize = 1024;
 static ANYTHING: Value = Value::Bool(true);
 
 type Outcome = Result<(), Unreadable>;
@@ -34,7 +36,8 @@ struct Walk<'a> {
     /// The pairs that are being compared or have passed, in order. A recursive schema meets them again.
     assumed: (HashSet<Pair>, Vec<Pair>),
     patterns: Patterns<'a>,
-    path: Vec<String>,
+    /// The start of the path to the schemas that are being compared.
+    path: String,
     depth: usize,
 }
 
@@ -58,8 +61,12 @@ impl<'a> Node<'a> {
         self.with(self.value.get(keyword).unwrap_or(&ANYTHING))
     }
 
-    fn list(self, keyword: &str) -> Vec<Self> {
-        self.value[keyword].as_array().into_iter().flatten().map(|it| self.with(it)).collect()
+    fn array(self, keyword: &str) -> &'a [Value] {
+        self.value[keyword].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn list(self, keyword: &str) -> impl Iterator<Item = Self> + use<'a> {
+        self.array(keyword).iter().map(move |it| self.with(it))
     }
 
     fn names(self, keyword: &str) -> impl Iterator<Item = &'a String> + use<'a> {
@@ -67,13 +74,13 @@ impl<'a> Node<'a> {
     }
 
     /// The schemas of the first items of an array, and that of the others if it has one.
-    fn items(self) -> (Vec<Self>, Option<Self>) {
+    fn items(self) -> (&'a [Value], Option<Self>) {
         let (first, rest) = if self.value["items"].is_array() {
             ("items", "additionalItems")
         } else {
             ("prefixItems", "items")
         };
-        (self.list(first), self.get(rest))
+        (self.array(first), self.get(rest))
     }
 
     fn get(self, keyword: &str) -> Option<Self> {
@@ -95,12 +102,13 @@ fn evaluating<'a>(
     let mut seen = HashSet::new();
     let mut stack = vec![schema];
     while let Some(node) = stack.pop() {
-        budget.spend(1)?;
+        budget.spend(1 + cost::of_keywords(node.value))?;
         if seen.insert(&raw const *node.value) {
             all.push(node);
             stack.extend(["allOf", "anyOf", "oneOf"].into_iter().flat_map(|it| node.list(it)));
             stack.extend(["if", "then", "else"].into_iter().filter_map(|it| node.get(it)));
-            stack.extend(node.names("dependentSchemas").map(|it| node.child("dependentSchemas").child(it)));
+            let dependent = node.value["dependentSchemas"].as_object();
+            stack.extend(dependent.into_iter().flatten().map(|(_, it)| node.with(it)));
             stack.extend(schemas.resolve(node));
         }
     }
@@ -123,16 +131,18 @@ fn remaining<'a>(
     }
 }
 
-fn strings(list: &Value) -> BTreeSet<&str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+fn strings<'a>(list: &'a Value, budget: &mut Budget) -> Result<BTreeSet<&'a str>, Unreadable> {
+    budget.spend(cost::of_names(list))?;
+    Ok(list.as_array().into_iter().flatten().filter_map(Value::as_str).collect())
 }
 
 impl<'a> Walk<'a> {
     fn refusal(&self, problem: &str) -> Unreadable {
-        Unreadable::Because(format!("'#{}' {problem}", excerpt(self.path.concat())))
+        Unreadable::Because(format!("'#{}' {problem}", excerpt(&self.path)))
     }
 
     fn accepts(&mut self, reader: Node<'a>, writer: Node<'a>) -> Outcome {
+        self.budget.spend(cost::of_keywords(writer.value))?;
         TYPES
             .into_iter()
             .filter(|name| has_type(writer.value, name))
@@ -140,16 +150,23 @@ impl<'a> Walk<'a> {
     }
 
     fn within(&mut self, segment: &str, reader: Node<'a>, writer: Node<'a>) -> Outcome {
-        self.path.push(format!("/{}", excerpt(segment)));
+        self.budget.spend_on(segment)?;
+        if *reader.value == true {
+            return Ok(());
+        }
+        let length = self.path.len();
+        if length < PATH_BYTES_MAX {
+            self.path.push('/');
+            self.path.push_str(&segment[..segment.floor_char_boundary(PATH_BYTES_MAX)]);
+        }
         let outcome = self.accepts(reader, writer);
-        self.path.pop();
+        self.path.truncate(length);
         outcome
     }
 
     /// Whether the reader accepts the writer's values of one type.
     fn accepts_type(&mut self, reader: Node<'a>, writer: Node<'a>, name: &'static str) -> Outcome {
-        let size = |node: Node<'_>| node.value["enum"].as_array().map_or(0, Vec::len);
-        self.budget.spend(1 + size(reader) + size(writer))?;
+        self.budget.spend(1 + cost::of_keywords(reader.value) + cost::of_keywords(writer.value))?;
         let (pair, before) =
             ((&raw const *reader.value, &raw const *writer.value, name), self.assumed.1.len());
         if *reader.value == true
@@ -200,34 +217,37 @@ impl<'a> Walk<'a> {
         name: &'static str,
         check: &dyn Fn(&mut Self, Node<'a>) -> Outcome,
     ) -> Outcome {
-        self.budget.spend(1)?;
+        self.budget.spend(1 + cost::of_keywords(writer.value))?;
         if *writer.value == false || !has_type(writer.value, name) {
             return Ok(());
         }
         self.depth += 1;
-        let own = if self.depth > DEPTH_MAX { Err(Unreadable::TooComplex) } else { check(self, writer) };
-        let parts = writer.list("allOf").into_iter().chain(self.writers.resolve(writer)).map(|it| vec![it]);
-        let unions = ["anyOf", "oneOf"].map(|it| writer.list(it)).into_iter().filter(|it| !it.is_empty());
-        let outcome = self.any(own, parts.chain(unions).collect::<Vec<_>>(), |walk, all| {
-            all.into_iter().try_for_each(|it| walk.for_writer(it, name, check))
-        });
+        let mut outcome =
+            if self.depth > DEPTH_MAX { Err(Unreadable::TooComplex) } else { check(self, writer) };
+        if outcome.is_err() {
+            let parts = writer.list("allOf").chain(self.writers.resolve(writer));
+            outcome = self.any(outcome, parts, |walk, part| walk.for_writer(part, name, check));
+            let unions = ["anyOf", "oneOf"].into_iter().filter(|it| !writer.array(it).is_empty());
+            outcome = self.any(outcome, unions, |walk, keyword| {
+                writer.list(keyword).try_for_each(|branch| walk.for_writer(branch, name, check))
+            });
+        }
         self.depth -= 1;
         outcome
     }
 
     fn compare(&mut self, reader: Node<'a>, writer: Node<'a>, name: &'static str) -> Outcome {
-        for part in reader.list("allOf").into_iter().chain(self.readers.resolve(reader)) {
+        for part in reader.list("allOf").chain(self.readers.resolve(reader)) {
             self.accepts_type(part, writer, name)?;
         }
         for keyword in ["anyOf", "oneOf"].into_iter().filter(|it| reader.value.get(it).is_some()) {
-            let branches = reader.list(keyword);
-            self.budget.spend(branches.len())?;
+            let branches = reader.array(keyword);
             // Versions mostly keep the order of their branches, so each search starts at the last match.
             let last = Cell::new(0);
             self.for_writer(writer, name, &|walk, writer| {
                 let none = Err(walk.refusal(&format!("has no branch for the type {name}")));
                 walk.any(none, (last.get()..branches.len()).chain(0..last.get()), |walk, at| {
-                    walk.accepts_type(branches[at], writer, name).inspect(|()| last.set(at))
+                    walk.accepts_type(reader.with(&branches[at]), writer, name).inspect(|()| last.set(at))
                 })
             })?;
         }
@@ -235,6 +255,7 @@ impl<'a> Walk<'a> {
     }
 
     fn compare_keywords(&mut self, reader: Node<'a>, writer: Node<'a>, name: &'static str) -> Outcome {
+        self.budget.spend(cost::of_keywords(reader.value))?;
         if *reader.value == false {
             return Err(self.refusal("is not allowed"));
         }
@@ -261,7 +282,7 @@ impl<'a> Walk<'a> {
     fn compare_items(&mut self, reader: Node<'a>, writer: Node<'a>) -> Outcome {
         const KEYWORD: &str = "unevaluatedItems";
         let items = |evaluating: Vec<Node<'a>>| {
-            let mut first = evaluating[0].items().0;
+            let mut first: Vec<_> = evaluating[0].items().0.iter().map(|it| evaluating[0].with(it)).collect();
             if evaluating[0].items().1.is_none() {
                 let declared = evaluating.iter().map(|it| it.items().0.len()).max().unwrap_or(0);
                 first.resize(declared, evaluating[0].with(&ANYTHING));
@@ -270,6 +291,7 @@ impl<'a> Walk<'a> {
         };
         let (read, read_rest) = items(evaluating(self.readers, reader, KEYWORD, self.budget)?);
         let (written, written_rest) = items(evaluating(self.writers, writer, KEYWORD, self.budget)?);
+        self.budget.spend(read.len() + written.len())?;
         for at in 0..read.len().max(written.len()) {
             self.within(
                 &format!("items/{at}"),
@@ -281,8 +303,8 @@ impl<'a> Walk<'a> {
     }
 
     fn compare_presence(&mut self, reader: Node<'a>, writer: Node<'a>) -> Outcome {
-        let (required, written) = (strings(&reader.value["required"]), strings(&writer.value["required"]));
-        self.budget.spend(required.len() + written.len())?;
+        let required = strings(&reader.value["required"], self.budget)?;
+        let written = strings(&writer.value["required"], self.budget)?;
         if let Some(name) =
             required.difference(&written).find(|it| reader.value["properties"][**it].get("default").is_none())
         {
@@ -292,10 +314,12 @@ impl<'a> Walk<'a> {
         }
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
             for name in reader.names(keyword) {
-                let (needed, given) = (&reader.value[keyword][name], writer.child(keyword).child(name));
+                self.budget.spend_on(name)?;
+                let needed = &reader.value[keyword][name];
+                let given = writer.child(keyword).child(name);
                 if !needed.is_array() {
                     self.within(name, reader.with(needed), given)?;
-                } else if !strings(needed).is_subset(&strings(given.value)) {
+                } else if !strings(needed, self.budget)?.is_subset(&strings(given.value, self.budget)?) {
                     return Err(self.refusal(&format!("requires more properties with '{}'", excerpt(name))));
                 }
             }
@@ -305,7 +329,7 @@ impl<'a> Walk<'a> {
 
     /// The schema that an object declares for a property: by its name, or by a matching pattern.
     fn declared(&mut self, object: Node<'a>, name: &str) -> Result<Option<Node<'a>>, Unreadable> {
-        self.budget.spend(1)?;
+        self.budget.spend_on(name)?;
         if let Some(own) = object.child("properties").get(name) {
             return Ok(Some(own));
         }
@@ -333,8 +357,14 @@ impl<'a> Walk<'a> {
     fn compare_properties(&mut self, reader: Node<'a>, writer: Node<'a>) -> Outcome {
         let reader = Object::of(self.readers, reader, self.budget)?;
         let writer = Object::of(self.writers, writer, self.budget)?;
-        let both = |keyword| reader.names(keyword).chain(writer.names(keyword)).collect::<BTreeSet<_>>();
-        for name in both("properties") {
+        let both = |keyword, budget: &mut Budget| -> Result<BTreeSet<_>, Unreadable> {
+            reader
+                .names(keyword)
+                .chain(writer.names(keyword))
+                .map(|name| budget.spend_on(name).map(|()| name))
+                .collect()
+        };
+        for name in both("properties", self.budget)? {
             let read = self.property(&reader, name)?;
             let written = self.property(&writer, name)?;
             let is_undeclared =
@@ -347,7 +377,7 @@ impl<'a> Walk<'a> {
                 outcome => outcome?,
             }
         }
-        for pattern in both("patternProperties") {
+        for pattern in both("patternProperties", self.budget)? {
             self.budget.spend(reader.parts.len() + writer.parts.len())?;
             self.within(
                 &format!("patternProperties/{pattern}"),

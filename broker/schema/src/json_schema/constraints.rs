@@ -80,17 +80,26 @@ fn bounds(name: &str) -> &'static [(&'static str, &'static str, f64)] {
     }
 }
 
+/// Whether `allowed` has all of the written values of one type.
+fn includes(allowed: &[Value], written: &[Value], name: &str) -> bool {
+    let mut needed = written.iter().filter(|it| type_of(it) == name);
+    if allowed.len().min(written.len()) <= 1 {
+        return needed.all(|it| allowed.contains(it));
+    }
+    let allowed: HashSet<_> = allowed.iter().collect();
+    needed.all(|it| allowed.contains(it))
+}
+
 /// Why the reader refuses some of the writer's values of one type.
 pub(super) fn conflict(reader: &Value, writer: &Value, name: &str) -> Option<String> {
     if !has_type(reader, name) {
         return Some(format!("does not allow all values of the type {name}"));
     }
-    if let Some(allowed) = values(reader) {
-        let allowed: HashSet<String> = allowed.iter().map(Value::to_string).collect();
-        let is_allowed = |it: &Value| type_of(it) != name || allowed.contains(&it.to_string());
-        if name != "null" && !values(writer).is_some_and(|written| written.iter().all(is_allowed)) {
-            return Some("allows fewer values".to_owned());
-        }
+    if let Some(allowed) = values(reader)
+        && name != "null"
+        && !values(writer).is_some_and(|written| includes(allowed, written, name))
+    {
+        return Some("allows fewer values".to_owned());
     }
     let narrowed = bounds(name).iter().find(|it| bound(reader, **it) > bound(writer, **it)).map(|it| it.0);
     let is_multiple = |step: f64| {

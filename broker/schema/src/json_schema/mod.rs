@@ -2,6 +2,7 @@
 
 mod compatibility;
 mod constraints;
+mod cost;
 mod patterns;
 #[cfg(test)]
 mod tests;
@@ -93,8 +94,10 @@ fn walk<'a>(schema: &'a Value, pointer: &mut String, visit: Visitor<'a, '_>) -> 
 pub(crate) fn check_new(text: &str, references: &[(String, String)]) -> Result<(), String> {
     const ID_BYTES_MAX: usize = 2048;
     const PATH_BYTES_MAX: usize = 8 << 20;
+    let texts = references.iter().map(|(_, text)| text.as_str()).chain([text]);
+    crate::json_size::check_schema(texts.clone())?;
     let mut path_bytes = 0;
-    for text in references.iter().map(|(_, text)| text.as_str()).chain([text]) {
+    for text in texts {
         let Ok(document) = serde_json::from_str(text) else { continue };
         walk(&document, &mut String::new(), &mut |schema, pointer| {
             constraints::check_values(schema)

@@ -120,6 +120,33 @@ fn references_are_resolved_and_invalid_schemas_are_refused() {
     assert_eq!(check(&json!({ "type": "string" }), &json!({ "$ref": "#" })), Err(Unreadable::TooComplex));
 }
 
+#[test]
+fn a_large_part_costs_steps_each_time_that_it_is_compared() {
+    let names: Vec<_> = (0..2000).map(|number| format!("p{number}")).collect();
+    let properties =
+        |names: &[String]| Value::from_iter(names.iter().map(|name| (name.clone(), json!(false))));
+    let writer = json!({ "prefixItems": vec![json!({}); 20] });
+    let check = |part: &Value| {
+        let parse = |schema: &Value| JsonSchema::parse(&schema.to_string(), &[]).unwrap();
+        let mut budget = Budget::default();
+        budget.spend(1_990_000).unwrap();
+        parse(&json!({ "items": { "anyOf": [part, {}] } })).can_read(&parse(&writer), &mut budget)
+    };
+    let parts = |names: &[String]| {
+        [
+            json!({ "const": names }),
+            json!({ "type": vec!["null"; names.len()] }),
+            json!({ "dependencies": { "a": names } }),
+            json!({ "properties": properties(names) }),
+            json!({ "prefixItems": vec![false; names.len()] }),
+        ]
+    };
+    for (small, large) in parts(&names[..2]).iter().zip(&parts(&names)) {
+        assert_eq!(check(small), Ok(()), "{small}");
+        assert_eq!(check(large), Err(Unreadable::TooComplex), "{small}");
+    }
+}
+
 fn schemas() -> impl Strategy<Value = Value> {
     let leaves = [
         json!(true),

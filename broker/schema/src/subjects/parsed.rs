@@ -99,6 +99,13 @@ fn check_new(schema: &Schema, dependencies: &Dependencies) -> std::result::Resul
     }
 }
 
+/// If a stored schema is within the limits, other references must not take its text past them.
+async fn is_within_limits(subjects: &Subjects, turn: &Turn, stored: &Schema) -> Result<bool> {
+    let dependencies = dependencies(subjects, stored).await?;
+    let stored = stored.clone();
+    Ok(turn.run(move || check_new(&stored, &dependencies).is_ok()).await?)
+}
+
 /// The schema with this text among a subject's newest versions. Serializers register their schema at every start.
 async fn with_same_text(subjects: &Subjects, name: &str, schema: &Schema) -> Result<Option<Schema>> {
     const SEARCHED_MAX: usize = 32;
@@ -181,6 +188,12 @@ pub(super) async fn submit(
         schema.guid = hash(&schema, &schema.text);
         return Ok(Submitted { schema, parsed: Err(reason), turn });
     };
+    if stored.references != schema.references
+        && !is_mirrored
+        && is_within_limits(subjects, &turn, &stored).await?
+    {
+        return Err(Invalid(reason));
+    }
     let unchecked = schema.clone();
     let parsed = turn.run(move || parse(unchecked, dependencies)).await?;
     if stored.references == schema.references {

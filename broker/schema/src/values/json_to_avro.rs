@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 pub(super) fn convert(types: &AvroTypes, json: &str, style: Style) -> Result<Vec<u8>, String> {
     let mut writer = Writer { types, out: Vec::new(), work_left: work_max(json.len()), depth: 0 };
+    crate::json_size::check(json.as_bytes()).map_err(|limits| format!("it has {limits}"))?;
     writer.value(&types.root, &serde_json::from_str(json).map_err(excerpt)?, style).map_err(excerpt)?;
     Ok(writer.out)
 }
