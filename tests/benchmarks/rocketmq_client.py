@@ -13,7 +13,6 @@ REMOTING_SOURCES = tools.CLIENTS / "java-remoting"
 SPRING_SOURCES = tools.CLIENTS / "java-spring-rocketmq"
 MQADMIN_SOURCES = tools.CLIENTS / "java-mqadmin"
 REMOTING_VERSIONS = ["5.5.0", "4.9.8"]
-LINTS = ["-Xlint:all,-path,-classfile", "-Werror", "-proc:none"]
 
 
 def jvm(home: Path) -> list[str]:
@@ -46,7 +45,7 @@ def program(
     else:
         jars, sources = (spring_jars(), SPRING_SOURCES) if client == "Spring" else (remoting_jars(client), REMOTING_SOURCES)
     classpath = ["-cp", f"{jars}/*:{home / client}"]
-    tools.output("javac", "-J-XX:TieredStopAtLevel=1", *LINTS, *classpath, "-d", home / client, *sources.glob("*.java"))
+    tools.compile_java(jars, home / client, *sources.glob("*.java"))
     command = [*jvm(home), *options, "-Drocketmq.log.level=WARN", "-Dfile.encoding=UTF-8", *classpath, main_class, *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as process:
         try:

@@ -210,6 +210,12 @@ def java() -> str:
     return f"{home}/bin/java" if home else "java"
 
 
+def compile_java(jars: Path, classes: Path, *sources: Path) -> None:
+    """A warning counts as an error."""
+    options = ["-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-Xlint:all,-path,-classfile", "-Werror", "-proc:none"]
+    output("javac", *options, "-cp", f"{jars}/*", "-d", classes, *sources)
+
+
 def pulsar_jars() -> Path:
     return install_jars("pulsar", PULSAR_VERSION, TESTS / "benchmarks/pom.xml")
 

@@ -11,7 +11,6 @@ import pytest
 from celery import Celery
 
 from benchmarks.apache_kafka import SHORT_RUN_OPTIONS
-from benchmarks.rocketmq_client import LINTS
 from harness import tools
 from harness.ports import free_port
 from harness.processes import capture
@@ -28,7 +27,7 @@ HERE, SPRING = Path(__file__).parent, tools.CLIENTS / "java-spring-amqp"
 @pytest.mark.timeout(180, func_only=True)
 def test_spring(api: Api, tmp_path: Path) -> None:
     jars = tools.install_jars("spring-boot", "3.5.16", SPRING / "pom.xml")
-    tools.output("javac", *LINTS, "-cp", f"{jars}/*", "-d", tmp_path, SPRING / "SpringApp.java")
+    tools.compile_java(jars, tmp_path, SPRING / "SpringApp.java")
     command = [tools.java(), *SHORT_RUN_OPTIONS, "-cp", f"{tmp_path}:{jars}/*", "app.SpringApp"]
     status, output = capture(*command, f"--spring.rabbitmq.addresses={api.address}")
     assert status == 0 and "Received event REQUEST poison" in output and " ERROR " not in output, output
@@ -38,7 +37,7 @@ def test_spring(api: Api, tmp_path: Path) -> None:
 def test_hop(administrator: Api, tmp_path: Path) -> None:
     sources = tools.CLIENTS / "java-hop"
     jars = tools.install_jars("hop", "5.4.0", sources / "pom.xml")
-    tools.output("javac", *LINTS, "-cp", f"{jars}/*", "-d", tmp_path, sources / "HopCalls.java")
+    tools.compile_java(jars, tmp_path, sources / "HopCalls.java")
     command = [tools.java(), *SHORT_RUN_OPTIONS, "-cp", f"{tmp_path}:{jars}/*", "HopCalls"]
     with Amqp(administrator.address) as amqp:
         amqp.channel()

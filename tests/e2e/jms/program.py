@@ -20,8 +20,7 @@ def cases(*classes: str) -> list[str]:
 def compile_into(classes: Path) -> str:
     """Returns the class path."""
     jars = tools.install_jars("pulsar-jms", CLIENT_VERSION, SOURCES / "pom.xml")
-    options = ["-J-XX:TieredStopAtLevel=1", "-Xlint:all,-path,-classfile", "-Werror", "-proc:none"]
-    tools.output("javac", *options, "-cp", f"{jars}/*", "-d", classes, *SOURCES.glob("*.java"))
+    tools.compile_java(jars, classes, *SOURCES.glob("*.java"))
     return f"{classes}:{jars}/*"
 
 

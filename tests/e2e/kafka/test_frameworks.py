@@ -43,8 +43,8 @@ plugin.discovery=service_load
 
 @pytest.fixture(scope="module")
 def classes(tmp_path_factory: pytest.TempPathFactory) -> str:
-    target, lints = tmp_path_factory.mktemp("classes"), ["-Xlint:all,-path,-classfile", "-Werror", "-proc:none"]
-    tools.output("javac", *lints, "-cp", f"{tools.kafka_jars()}/*", "-d", target, *SOURCES.glob("*.java"))
+    target = tmp_path_factory.mktemp("classes")
+    tools.compile_java(tools.kafka_jars(), target, *SOURCES.glob("*.java"))
     return f"{target}:{SOURCES}"
 
 

@@ -1,4 +1,4 @@
-"""`geminga admin mirror`. The source is another Geminga, and with `--long` also Apache Kafka."""
+"""`geminga admin mirror`. The source is another Geminga, and with `--full` also Apache Kafka."""
 
 import json
 import re

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from clients.java_program import JAVA
 from harness import tools
 from harness.processes import run, run_script
 from harness.server import Server
@@ -34,7 +35,7 @@ def test_go(server: Server) -> None:
 
 
 def test_java(server: Server, classpath: str) -> None:
-    run("java", "-cp", classpath, "Smoke", server.url, server.http)
+    run(*JAVA, "-cp", classpath, "Smoke", server.url, server.http)
 
 
 def test_probe(server: Server) -> None:

@@ -17,6 +17,7 @@ import time
 import pulsar
 import pytest
 
+from clients.java_program import JAVA
 from clients.wire import Raw
 from harness import tools
 from harness.cluster import Cluster
@@ -61,7 +62,7 @@ def clients(classpath):
     return {
         "python": [sys.executable, tools.CLIENTS / "delivery_client.py"],
         "go": [tools.go_program("delivery")],
-        "java": ["java", "-cp", classpath, "Delivery"],
+        "java": [*JAVA, "-cp", classpath, "Delivery"],
     }
 
 

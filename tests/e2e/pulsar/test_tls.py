@@ -5,6 +5,7 @@ import time
 import pulsar
 import pytest
 
+from clients.java_program import JAVA
 from harness.presets import tls_only
 from harness.processes import run
 from harness.security import token
@@ -74,4 +75,4 @@ def test_a_producer_needs_a_grant(server):
 
 
 def test_java(server, classpath):
-    run("java", "-cp", classpath, "SecureClient", server.root, server.url, server.http)
+    run(*JAVA, "-cp", classpath, "SecureClient", server.root, server.url, server.http)
