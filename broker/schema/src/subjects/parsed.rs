@@ -107,9 +107,15 @@ async fn is_within_limits(subjects: &Subjects, turn: &Turn, stored: &Schema) -> 
 }
 
 /// The schema with this text among a subject's newest versions. Serializers register their schema at every start.
-async fn with_same_text(subjects: &Subjects, name: &str, schema: &Schema) -> Result<Option<Schema>> {
+async fn with_same_text(
+    subjects: &Subjects,
+    turn: &Turn,
+    name: &str,
+    schema: &Schema,
+) -> Result<Option<Schema>> {
     const SEARCHED_MAX: usize = 32;
-    let compact = avro::compact(&schema.text);
+    let text = schema.text.clone();
+    let compact = turn.run(move || avro::compact(&text)).await?;
     for version in subjects.subject(name).await?.visible(true).rev().take(SEARCHED_MAX) {
         let stored = subjects.schema(version.id).await?;
         if stored.format == schema.format && (stored.text == schema.text || stored.text == compact) {
@@ -181,7 +187,7 @@ pub(super) async fn submit(
         Ok((schema, parsed)) => return Ok(Submitted { schema, parsed: Ok(parsed), turn }),
         Err(reason) => reason,
     };
-    let Some(stored) = with_same_text(subjects, name, &schema).await? else {
+    let Some(stored) = with_same_text(subjects, &turn, name, &schema).await? else {
         if !is_mirrored {
             return Err(Invalid(reason));
         }
