@@ -1,3 +1,5 @@
+//! Tests of sequence ids and their snapshots.
+
 use super::*;
 
 const AT: Position = Position { ledger: LedgerId(3), entry: EntryId(4) };
