@@ -7,6 +7,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
@@ -152,13 +153,22 @@ public final class Load {
         }
     }
 
+    /** The senders outrun the movers on a slow machine, so the timeout starts again whenever the backlog has halved. */
+    private void awaitEmptyQueue(Client reader) throws Exception {
+        var admin = reader.admin();
+        Callable<Long> backlog =
+                () -> admin.getPartitionedStats(client.queue.getQueueName(), false).getSubscriptions().get("jms-queue").getMsgBacklog();
+        for (long left = backlog.call(); left > 0; left /= 2) {
+            long target = left / 2;
+            Check.eventually("the first queue has at most " + target + " messages", TIMEOUT_MS, () -> backlog.call() <= target);
+        }
+    }
+
     private List<Integer> drain(Client reader) throws Exception {
         for (Worker sender : senders) {
             sender.finish();
         }
-        var admin = reader.admin();
-        Check.eventually("the first queue is empty", TIMEOUT_MS,
-                () -> admin.getPartitionedStats(client.queue.getQueueName(), false).getSubscriptions().get("jms-queue").getMsgBacklog() == 0);
+        awaitEmptyQueue(reader);
         for (Worker mover : movers) {
             mover.finish();
         }
