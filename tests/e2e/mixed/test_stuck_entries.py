@@ -43,11 +43,11 @@ def test_messages_for_a_first_channel_leave_once_all_kafka_groups_have_read_them
         assert nsq.subscribe(topic).take(10) == payloads(30)[20:]
 
 
-class Order(Record):
+class Order(Record):  # type: ignore[misc]
     item = String()
 
 
-class CountedOrder(Record):
+class CountedOrder(Record):  # type: ignore[misc]
     count = Integer()
     item = String()
 
