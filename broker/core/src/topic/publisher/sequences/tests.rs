@@ -91,7 +91,8 @@ fn early_ids_are_kept_only_for_entries_that_have_not_failed() {
 
 #[test]
 fn a_cluster_is_remembered_until_its_topic_is_created_again() {
-    let (mut sequences, name) = (Sequences::default(), "pulsar.repl.west".into());
+    let mut sequences = Sequences::default();
+    let name = "pulsar.repl.west".into();
     let copy = |incarnation| SourcePosition { incarnation, position: AT };
     sequences.producer(&name).stored.accept_copy(copy(Some(7)));
     sequences.roll_back([]);
@@ -104,7 +105,8 @@ fn a_cluster_is_remembered_until_its_topic_is_created_again() {
 
 #[test]
 fn only_disconnected_producers_are_forgotten() {
-    let (mut sequences, now_ms) = (Sequences::default(), 2 * FORGET_AFTER_MS);
+    let mut sequences = Sequences::default();
+    let now_ms = 2 * FORGET_AFTER_MS;
     for age_ms in 0..=PRODUCERS_MAX as u64 {
         sequences.producer(&age_ms.to_string().into()).used_ms = now_ms - age_ms;
     }
