@@ -70,6 +70,7 @@ def test_doctor_warns_at_half_of_the_quota(nodes):
         return [it["severity"] for it in nodes.get("/admin/v2/doctor")["findings"] if it["cause"].startswith("metadata_")]
 
     assert not severities()
-    for number in range(17):
-        kv(nodes, "put", key=f"{ROOT}filler/{number}".encode(), value=bytes(1 << 20))
+    # etcd copies a page with several values at each write, so larger ones could bring its file to the critical size.
+    for number in range(256):
+        kv(nodes, "put", key=f"{ROOT}filler/{number}".encode(), value=bytes(1 << 16))
     wait_until(lambda: severities() == ["warning"], "doctor warns")

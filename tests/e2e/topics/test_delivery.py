@@ -9,9 +9,9 @@ import pulsar
 import pytest
 
 from clients import wire
-from harness.waiting import wait_until
+from harness.waiting import TIMEOUT_S, wait_until
 
-from .context import Context, Record, drain, expect, receive
+from .context import Context, Record, expect, receive
 
 FILTER = "geminga.filter"
 HOUR_MS = 3_600_000
@@ -233,10 +233,20 @@ def test_a_reader_gets_the_last_message_that_it_was_told_of(context: Context) ->
     records = [Record("key", b"%d" % number) for number in range(8)]
     context.publish(topic, records)
     context.unload(topic)
-    reader = context.client.create_reader(topic, pulsar.MessageId.earliest, receiver_queue_size=1)
-    assert reader.has_message_available()
-    context.call("DELETE", f"{topic}/subscription/keep")
-    # The trim is done by the time that this later change of the topic's record is.
-    context.client.create_producer(topic, access_mode=pulsar.ProducerAccessMode.Exclusive).close()
-    expect(drain(reader)[-1].data(), records[-1].value, "the last message")
-    wait_until(lambda: not context.call("GET", f"{topic}/internalStats")["totalSize"], "the topic is trimmed")
+    address = urllib.parse.urlsplit(context.url)
+    # The Python client does not ask for the last id if a message has already arrived.
+    with wire.Raw(address.hostname, address.port) as reader:
+        not_durable = (8, 0)
+        expect(reader.subscribe(topic, extra=[not_durable]).name, "SUCCESS", "answer to the subscribe")
+        last = reader.ask(wire.command("GET_LAST_MESSAGE_ID", (1, 1), (2, reader.request())), TIMEOUT_S).message_id
+        context.call("DELETE", f"{topic}/subscription/keep")
+        # The trim is done by the time that this later change of the topic's record is.
+        context.client.create_producer(topic, access_mode=pulsar.ProducerAccessMode.Exclusive).close()
+        reader.flow(len(records))
+        while True:
+            message = reader.until("MESSAGE", wait=TIMEOUT_S)
+            expect(message.name, "MESSAGE", "the next command")
+            if message.message_id == last:
+                break
+        expect(wire.payload_of(message), records[-1].value, "the last message")
+        wait_until(lambda: not context.call("GET", f"{topic}/internalStats")["totalSize"], "the topic is trimmed")
