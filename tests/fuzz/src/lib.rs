@@ -13,6 +13,8 @@
 //! | [`patterns`] | RabbitMQ's patterns, topic patterns and filters |
 //! | [`names`] | tenants, namespaces, topics, subscriptions, bundles, percent-encoding and metadata keys |
 //! | [`session`] | connections with valid and invalid traffic to an in-process broker |
+//! | [`rest`] | a tenant's REST requests to an in-process broker |
+//! | [`credentials`] | tokens, `Authorization` headers, SCRAM and imported password hashes |
 //! | [`formats`] | the bookie's disk formats: journal batches, segments, footers, rows and identity |
 //! | [`store`] | a corrupted store, which is opened and read |
 //! | [`rpc`] | packed tables and control messages between brokers and bookies |
@@ -24,6 +26,8 @@
 
 pub mod alloc;
 pub mod amqp;
+mod broker;
+pub mod credentials;
 pub mod formats;
 pub mod frames;
 pub mod kafka;
@@ -34,6 +38,7 @@ pub mod nsq;
 pub mod objects;
 pub mod patterns;
 pub mod records;
+pub mod rest;
 pub mod rocketmq;
 pub mod rpc;
 pub mod schemas;

@@ -278,7 +278,9 @@ fn write(
         closed_ms: 5,
         owner_epoch: OwnerEpoch(6),
         attempt: 7,
-        record: Bytes::new(), derived: Default::default() };
+        record: Bytes::new(),
+        derived: Default::default(),
+    };
     let length = entries.iter().map(|entry| entry.size() as u64).sum();
     let closed = LedgerTotals { entries: entries.len() as u64, length };
     let mut writer = ObjectWriter::new(attributes, closed, block_bytes, compression);

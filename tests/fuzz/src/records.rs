@@ -5,9 +5,9 @@
 use crate::alloc::bounded;
 use geminga_bookie_client::entry::{HEADER_LEN, Header};
 use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerRecord};
+use geminga_broker::catalog::{self, PartitionedTopicMetadata, Policies, Tenant, TopicRecord};
 use geminga_broker::cursor::record::{self as cursor, Record};
 use geminga_broker::managed_ledger::record as topic;
-use geminga_broker::catalog::{self, PartitionedTopicMetadata, Policies, Tenant, TopicRecord};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;

@@ -105,8 +105,7 @@ async fn subject(
     let both_ways =
         settings::configure(&subjects, None, false, &|it| it.compatibility = Some(Compatibility::Full));
     both_ways.await.expect("the settings are stored");
-    let schema =
-        |text: &str| Schema::new(format, text.to_owned(), Vec::new());
+    let schema = |text: &str| Schema::new(format, text.to_owned(), Vec::new());
     if let Ok(stored) = registration::register(&subjects, "s", schema(old), Imported::default()).await {
         assert_eq!(registration::find(&subjects, "s", schema(old), false).await.ok(), Some(stored));
         let _compatible_or_not = registration::test(&subjects, "s", schema(new), None).await;

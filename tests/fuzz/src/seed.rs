@@ -10,9 +10,9 @@ use geminga_bookie_client::record::{
     Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId, RepairRange,
 };
 use geminga_bookie_client::rpc::{Add, BookieRef, IdRange, Replicate};
+use geminga_broker::catalog::{Policies, Tenant, TopicRecord, encode};
 use geminga_broker::cursor::{CursorId, record};
 use geminga_broker::managed_ledger::record::{encode_counter, encode_tombstone};
-use geminga_broker::catalog::{Policies, Tenant, TopicRecord, encode};
 use geminga_common::ids::{
     BookieId, EntryId, Incarnation, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId,
 };
@@ -56,6 +56,7 @@ pub fn write(corpus: &Path) {
         ("rocketmq", crate::rocketmq::seeds()),
         ("schemas", crate::schemas::seeds()),
         ("patterns", crate::patterns::seeds()),
+        ("credentials", crate::credentials::seeds()),
         ("names", names()),
         ("records", records()),
         ("formats", formats()),
@@ -63,6 +64,7 @@ pub fn write(corpus: &Path) {
         ("rpc", rpc()),
         ("store", noise(12, 60)),
         ("session", noise(16, 300)),
+        ("rest", noise(4, 300)),
     ];
     for (target, seeds) in all {
         let dir = corpus.join(target);

@@ -9,34 +9,17 @@
 //! - every delivered message was sent, byte for byte;
 //! - afterwards another client can publish and consume, and the broker shuts down cleanly.
 
-mod broker;
 mod client;
 mod steps;
 
+use crate::broker::{Running, runtime};
 use client::Client;
-use std::sync::OnceLock;
 use steps::Script;
-use tokio::runtime::Runtime;
-use tokio::signal::unix::SignalKind;
-
-fn runtime() -> &'static Runtime {
-    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
-    RUNTIME.get_or_init(|| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.expect("the system grants a runtime");
-        // Unlike Rust's `main`, libFuzzer's does not ignore SIGPIPE. Tokio's handler stays
-        // installed after the drop.
-        let inside = runtime.enter();
-        drop(tokio::signal::unix::signal(SignalKind::pipe()).expect("the system takes a handler"));
-        drop(inside);
-        runtime
-    })
-}
 
 /// Runs one fuzz input as a script of client actions against a new in-process broker.
 pub fn run(data: &[u8]) {
     runtime().block_on(async {
-        let broker = broker::Running::start().await;
+        let broker = Running::start(None).await;
         let mut script = Script::new(data, broker.address);
         script.play().await;
         script.finish().await;

@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 const DESCRIPTION: &str = "The admin API, HTTP lookup and metrics of a Geminga broker. Every GET operation also \
-    answers HEAD, and every path answers OPTIONS. x-permission names the permission that an operation declares; \
-    permissions are not enforced.";
+    answers HEAD, and every path answers OPTIONS. x-permission names the permission that an operation needs \
+    when authentication is on.";
 
 /// Separate schema generators for requests and responses, because a type can be parsed more leniently than it
 /// is serialized.
