@@ -250,7 +250,8 @@ impl Config {
     }
 
     fn holds_largest(&self, key: &str, bytes: u64) -> Result<(), ConfigError> {
-        let (min, entry) = (self.journal_file_min(), self.entry_bytes_max);
+        let min = self.journal_file_min();
+        let entry = self.entry_bytes_max;
         if bytes >= min {
             return Ok(());
         }

@@ -47,7 +47,8 @@ pub(crate) fn holes(footer: &Footer, dead: &[bool], least: u64) -> Vec<(u64, u64
     let mut open: Option<(u64, u64)> = None;
     let mut close = |open: &mut Option<(u64, u64)>| {
         if let Some((start, end)) = open.take() {
-            let (start, end) = (start.next_multiple_of(PAGE), end / PAGE * PAGE);
+            let start = start.next_multiple_of(PAGE);
+            let end = end / PAGE * PAGE;
             if end.saturating_sub(start) >= least {
                 out.push((start, end));
             }

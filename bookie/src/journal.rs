@@ -84,7 +84,8 @@ fn create(disk: &dyn Disk, dir: &Path, generation: u64, size: Size<'_>) -> io::R
         let file = disk.open(&path, OpenMode::CreateDirect)?;
         let mut zeros = IoBuffer::for_overwrite(CHUNK_MAX.min(size.most as usize));
         zeros.fill(0);
-        let (mut at, mut len) = (0, 0);
+        let mut at = 0;
+        let mut len = 0;
         while at < size.most && !(size.enough)(at) {
             len = (size.pause)(len).next_multiple_of(PAGE).min(zeros.len()).min((size.most - at) as usize);
             file.write_all_at(&zeros[..len], at)?;

@@ -362,7 +362,8 @@ impl Manifest {
             for file in &plan.bulk_files {
                 txn.open_table(BULK)?.remove(file.id)?;
             }
-            let (put, forget) = (rows.to_vec(), plan.spent_bulk_files(rows));
+            let put = rows.to_vec();
+            let forget = plan.spent_bulk_files(rows);
             apply(txn, &Change { put, forget, segment_ids, ..Change::default() })
         })
     }
@@ -440,7 +441,8 @@ fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
     }
     let mut segments = txn.open_table(SEGMENTS)?;
     let mut forgotten = txn.open_table(FORGOTTEN)?;
-    let (mut bad, mut dropped) = (txn.open_table(BAD)?, txn.open_table(DROPPED)?);
+    let mut bad = txn.open_table(BAD)?;
+    let mut dropped = txn.open_table(DROPPED)?;
     for row in &change.put {
         segments.insert(row.id, encode_segment(row).as_slice())?;
     }
@@ -477,13 +479,17 @@ fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
 
 pub(crate) fn encode_segment(row: &SegmentRow) -> Vec<u8> {
     let flags = u64::from(row.punch_due) | u64::from(row.small) << 1;
-    let (low, high) = (row.ledgers.start().0, row.ledgers.end().0);
+    let low = row.ledgers.start().0;
+    let high = row.ledgers.end().0;
     [row.len, row.footer, low, high, row.live, flags].iter().flat_map(|w| w.to_le_bytes()).collect()
 }
 
 pub(crate) fn decode_segment(id: u64, bytes: &[u8]) -> Option<SegmentRow> {
     let mut f = Fields(bytes);
-    let (len, footer, low, high) = (f.u64()?, f.u64()?, f.u64()?, f.u64()?);
+    let len = f.u64()?;
+    let footer = f.u64()?;
+    let low = f.u64()?;
+    let high = f.u64()?;
     let (live, flags) = if f.0.is_empty() { (len.checked_sub(footer)?, 0) } else { (f.u64()?, f.u64()?) };
     f.end()?;
     let ledgers = LedgerId(low)..=LedgerId(high);

@@ -128,7 +128,9 @@ impl Store {
             return Err(ControlError::Failed);
         }
         let row = shard.ledgers.get(&id).map(|ledger| ledger.row.clone()).unwrap_or_default();
-        let (cached, segments, intact) = (shard.cached_ids(id, from), shard.segments.clone(), shard.intact());
+        let cached = shard.cached_ids(id, from);
+        let segments = shard.segments.clone();
+        let intact = shard.intact();
         drop(shard);
         if row.tombstone {
             return Err(ControlError::Tombstoned);
@@ -155,7 +157,9 @@ impl Store {
             present: present.clone(),
             attributes: row.attributes.clone(),
         };
-        let (lac, lafr, attributes) = (row.lac, row.lafr, row.attributes);
+        let lac = row.lac;
+        let lafr = row.lafr;
+        let attributes = row.attributes;
         Ok((
             stat,
             Tail { lac, lafr, present, doubtful, entries: Vec::new(), attributes, loss_accepted: false },

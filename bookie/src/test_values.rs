@@ -32,7 +32,8 @@ pub fn patterned(ledger: u64, id: u64, size: usize) -> Entry {
 /// # Panics
 /// When the store refuses them.
 pub fn add(steps: &mut Steps, ledger: u64, entries: Vec<Entry>) {
-    let (ledger, term) = (LedgerId(ledger), Term(1));
+    let ledger = LedgerId(ledger);
+    let term = Term(1);
     let add = Add { ledger, term, lac: None, lafr: None, attributes: None, entries };
     assert!(steps.add(add, Box::new(|result| assert_eq!(result, Ok(())))));
     steps.write_all();

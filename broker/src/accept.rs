@@ -54,11 +54,13 @@ pub(crate) struct Port {
 impl Port {
     /// Accepts clients until the broker's tasks are stopped.
     pub(crate) async fn run(self, protocol: &str, limiter: Arc<ConnectionLimiter>) {
-        let (stop, port) = (self.core.tasks().token(), Arc::new(self));
+        let stop = self.core.tasks().token();
+        let port = Arc::new(self);
         let accept = || limiter.accept(&port.listener.socket, &**port.core.clock());
         while let Some((socket, address, permit)) = stop.run_until_cancelled(accept()).await {
+            let serving = port.clone();
             // A child token has its own lock, so connections do not contend when they poll it.
-            let (serving, stop) = (port.clone(), stop.child_token());
+            let stop = stop.child_token();
             port.core.tasks().spawn(format!("{protocol} connection {address}"), OnFailure::Log, async move {
                 tokio::select! {
                     biased;
@@ -73,7 +75,8 @@ impl Port {
     /// Each stage is boxed, so that a connection holds the memory of only the current one.
     /// Returns `None` if the TLS handshake fails.
     async fn serve(&self, socket: TcpStream, address: SocketAddr, permit: &ConnectionPermit) -> Option<()> {
-        let (clock, namespace) = (&**self.core.clock(), &self.namespace);
+        let clock = &**self.core.clock();
+        let namespace = &self.namespace;
         let open = |socket| Box::pin(self.listener.transport.open(socket, address, clock));
         let _works_without = socket.set_nodelay(true);
         let serving = match &self.server {

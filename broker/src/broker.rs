@@ -53,7 +53,8 @@ impl Broker {
     /// The metadata store cannot be read or written.
     pub fn start(config: Config, deps: Deps) -> BoxFuture<'static, Result<Arc<Self>, NamespaceError>> {
         Box::pin(async move {
-            let (catch_up, metadata_url) = (deps.catch_up.clone(), deps.metadata_url.clone());
+            let catch_up = deps.catch_up.clone();
+            let metadata_url = deps.metadata_url.clone();
             let transport = Arc::new(PulsarTransport::new(deps.clock.clone(), deps.tasks.clone()));
             let plugins = Plugins {
                 formats: EntryFormats(vec![
@@ -97,7 +98,9 @@ impl Broker {
 
     /// Starts the background tasks, and serves clients on the bound listeners.
     pub fn serve(&self, mut listeners: Listeners, limits: ConnectionLimits) {
-        let (core, tasks, limiters) = (&self.core, self.core.tasks(), PortLimiters::new(limits));
+        let core = &self.core;
+        let tasks = self.core.tasks();
+        let limiters = PortLimiters::new(limits);
         let (link_port, link) = listeners.link.take().unzip();
         let pulsar =
             PulsarServer::new(core.clone(), limiters.pulsar.clone(), self.catch_up.clone(), link.clone());
@@ -118,7 +121,9 @@ impl Broker {
         for ports in std::mem::take(&mut listeners.optional) {
             self.serve_optional(ports, &tls, &limiters.pulsar, &http);
         }
-        let (isolation, limiter, stop) = (core.isolation(), limiters.pulsar.clone(), tasks.token());
+        let isolation = core.isolation();
+        let limiter = limiters.pulsar.clone();
+        let stop = tasks.token();
         tasks.spawn("isolation", OnFailure::StopProcess, async move {
             stop.run_until_cancelled(refuse_while_isolated(isolation, &limiter)).await;
         });
@@ -136,8 +141,8 @@ impl Broker {
         limiter: &Arc<ConnectionLimiter>,
         http: &HttpServer,
     ) {
-        let (sockets, named) =
-            (ports.take_listeners(tls.acceptor.as_ref()), ports.take_named(tls.acceptor.as_ref()));
+        let sockets = ports.take_listeners(tls.acceptor.as_ref());
+        let named = ports.take_named(tls.acceptor.as_ref());
         let ProtocolPorts { protocol, endpoints, namespace, .. } = ports;
         let server = match protocol {
             Protocol::Kafka => {

@@ -39,7 +39,8 @@ impl Listeners {
     /// The URLs of the ports. A non-empty `advertised` replaces their host.
     pub fn addresses(&self, advertised: &str) -> io::Result<Addresses> {
         let urls = |ports: &PortPair, schemes: [&str; 2]| {
-            let (pulsar, http) = (ports.pulsar.local_addr()?, ports.http.local_addr()?);
+            let pulsar = ports.pulsar.local_addr()?;
+            let http = ports.http.local_addr()?;
             io::Result::Ok((
                 url(schemes[0], pulsar, advertised),
                 url(schemes[1], http, advertised),

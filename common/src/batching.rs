@@ -138,7 +138,8 @@ impl<B: Batch> Batcher<B> {
             let (calls, replies): (Vec<_>, Vec<_>) =
                 batch.into_iter().map(|one| (one.call, one.reply)).unzip();
             let answers = self.batch.send(&calls).await;
-            let (count, has_queued) = (calls.len(), !self.queue.lock().calls.is_empty());
+            let count = calls.len();
+            let has_queued = !self.queue.lock().calls.is_empty();
             for ((answer, call), reply) in answers.into_iter().zip(calls).zip(replies) {
                 let _caller_gone = reply.send((answer, call));
             }
@@ -166,12 +167,14 @@ impl<B: Batch> Batcher<B> {
 
     /// Takes the next calls from the queue. If it is empty, the worker must end.
     fn next_batch(&self) -> Option<Vec<Queued<B>>> {
-        let (mut queue, mut accepts) = (self.queue.lock(), B::selector());
+        let mut queue = self.queue.lock();
+        let mut accepts = B::selector();
         if queue.workers > queue.workers_wanted() {
             queue.workers -= 1;
             return None;
         }
-        let (mut batch, mut skipped) = (Vec::new(), Vec::new());
+        let mut batch = Vec::new();
+        let mut skipped = Vec::new();
         while batch.len() + skipped.len() < B::CALLS_MAX
             && let Some(one) = queue.calls.pop_front()
         {

@@ -50,7 +50,8 @@ impl Budget {
     /// Creates a budget of `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        let (used, waiting) = (AtomicU64::new(0), AtomicUsize::new(0));
+        let used = AtomicU64::new(0);
+        let waiting = AtomicUsize::new(0);
         Self(Arc::new(Inner { limit, used, waiting, queue: Mutex::default() }))
     }
 

@@ -64,7 +64,8 @@ impl Crc32c {
 
 /// Multiplies two polynomials modulo the CRC polynomial.
 const fn multiply(a: u32, mut b: u32) -> u32 {
-    let (mut product, mut bit) = (0, 32);
+    let mut product = 0;
+    let mut bit = 32;
     while bit > 0 {
         bit -= 1;
         product ^= b & (a >> bit & 1).wrapping_neg();
@@ -127,7 +128,8 @@ mod tests {
     #[test]
     fn checksums_combine_across_gigabytes() {
         // Builds the checksum of 2^32 - 1 zero bytes by repeated doubling.
-        let (mut sum, mut len) = (Crc32c::new().update(&[0]), 1_u32);
+        let mut sum = Crc32c::new().update(&[0]);
+        let mut len = 1_u32;
         while len < u32::MAX {
             sum = sum.append(sum.value(), len).update(&[0]);
             len = len * 2 + 1;

@@ -317,7 +317,8 @@ fn unknown<'k>(key: &str, known: impl Iterator<Item = &'k str>, source_of: Sourc
 
 /// Edit distance: insertions, deletions and replacements, over bytes.
 fn distance(a: &str, b: &str) -> usize {
-    let (a, b) = (a.as_bytes(), b.as_bytes());
+    let a = a.as_bytes();
+    let b = b.as_bytes();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.iter().enumerate() {
         let mut diagonal = row[0];

@@ -331,7 +331,8 @@ mod tests {
 
     #[test]
     fn a_suspended_port_evicts_active_connections_and_admits_none() {
-        let (limiter, address) = (ConnectionLimiter::new("pulsar", 9), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let limiter = ConnectionLimiter::new("pulsar", 9);
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let admit = || limiter.admit(address, Mono::ZERO).inspect(ConnectionPermit::set_active);
         let before = admit().unwrap();
         limiter.resume();
@@ -343,9 +344,11 @@ mod tests {
 
     #[test]
     fn dropping_a_permit_admits_the_next_connection() {
-        let (limiter, address) = (ConnectionLimiter::new("pulsar", 2), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let limiter = ConnectionLimiter::new("pulsar", 2);
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let admit = || limiter.admit(address, Mono::ZERO).inspect(ConnectionPermit::set_active);
-        let (first, second) = (admit(), admit());
+        let first = admit();
+        let second = admit();
         assert!(first.is_some() && second.is_some() && admit().is_none() && admit().is_none());
         assert_eq!(limiter.stats(), ConnectionStats { port: "pulsar", open: 2, max: 2, refused: 2 });
         drop(first);
@@ -354,7 +357,8 @@ mod tests {
 
     #[test]
     fn a_new_connection_replaces_the_one_that_has_been_idle_longest() {
-        let (limiter, address) = (ConnectionLimiter::new("http", 3), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let limiter = ConnectionLimiter::new("http", 3);
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let held = [(); 3].map(|()| limiter.admit(address, Mono::ZERO).unwrap());
         held[0].set_active();
         held[1].set_idle();

@@ -56,13 +56,16 @@ pub async fn serve(
     head_timeout: Duration,
     stop: CancellationToken,
 ) {
-    let (Listener { socket: listener, transport }, mut connections) = (listener.into(), JoinSet::new());
+    let Listener { socket: listener, transport } = listener.into();
+    let mut connections = JoinSet::new();
     while let Some((socket, address, permit)) =
         stop.run_until_cancelled(limiter.accept(&listener, &*clock)).await
     {
         while connections.try_join_next().is_some() {}
-        let (transport, clock, router, stop) =
-            (transport.clone(), clock.clone(), router.clone(), stop.clone());
+        let transport = transport.clone();
+        let clock = clock.clone();
+        let router = router.clone();
+        let stop = stop.clone();
         connections.spawn(async move {
             let permit = Arc::new(permit);
             let serve = async {
@@ -157,7 +160,8 @@ async fn connection(
         }
         let unread = (!request.headers().contains_key(hyper::header::EXPECT)).then(|| unread.clone());
         let request = request.map(|body| TrackedBody { body: Some(body), permit: permit.clone(), unread });
-        let (response, permit) = (router.call(request), permit.clone());
+        let response = router.call(request);
+        let permit = permit.clone();
         async move {
             let response = response.await;
             permit.set_idle();
@@ -190,7 +194,8 @@ mod tests {
     /// Serves a route that reads its body, with a limit of two connections, while `clients` runs.
     async fn with_server(head_timeout: Duration, clients: impl AsyncFnOnce(SocketAddr)) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+        let address = listener.local_addr().unwrap();
+        let stop = CancellationToken::new();
         let router = Router::new().route("/here", get(async |_: Bytes| "yes"));
         let limiter = ConnectionLimiter::new("http", 2);
         let serving = serve(listener, limiter, SystemClock::shared(), router, head_timeout, stop.clone());

@@ -131,7 +131,8 @@ impl LowPriorityPool {
             .enable_all()
             .build()?;
         let pool = Pool { threads: runtime.handle().clone(), running: Arc::default() };
-        let (stop, running) = (tasks.token(), pool.running.clone());
+        let stop = tasks.token();
+        let running = pool.running.clone();
         tasks.thread(name, OnFailure::StopProcess, move || {
             // A single-threaded runtime runs on this thread, for which `on_thread_start` is not called.
             lower();
@@ -280,7 +281,8 @@ mod tests {
         let tasks = TaskGroup::new();
         let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
         let (go, gone) = std::sync::mpsc::sync_channel(1);
-        let (blocking, free) = (pool.clone(), pool.clone());
+        let blocking = pool.clone();
+        let free = pool.clone();
         let both = async move {
             // The blocking job must leave the pool's only async worker free, because that worker runs the job
             // that unblocks it.

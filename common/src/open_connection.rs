@@ -55,7 +55,8 @@ impl OpenConnection {
     /// Records a login. From then on the connection is listed.
     pub fn identify(&self, protocol: &'static str, role: &str) {
         let mut client = self.client.lock();
-        (client.protocol, client.role) = (protocol, role.to_owned());
+        client.protocol = protocol;
+        client.role = role.to_owned();
     }
 
     /// Records the name that the client gave itself.

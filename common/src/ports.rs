@@ -62,7 +62,8 @@ fn listen(rng: &mut Rng, end: u16) -> std::io::Result<TcpListener> {
 /// # Errors
 /// If no port is free.
 pub fn free<const N: usize>() -> std::io::Result<[u16; N]> {
-    let (mut rng, end) = (Rng::from_system(), ephemeral_start());
+    let mut rng = Rng::from_system();
+    let end = ephemeral_start();
     // Keep all listeners open until the end, so that no port is chosen twice.
     let listeners: Vec<TcpListener> =
         (0..N).map(|_| listen(&mut rng, end)).collect::<std::io::Result<_>>()?;

@@ -45,7 +45,8 @@ fn codec(number: i32) -> Result<CompressionType, CompressionError> {
 /// The payload is corrupt, does not have the declared size, or is too large.
 pub fn decompress(compression: i32, size: usize, payload: &[u8]) -> Result<Vec<u8>, CompressionError> {
     let wrong_size = CompressionError::WrongSize { declared: size, compressed: payload.len() };
-    let (mut out, bound) = (Vec::new(), size as u64 + 1);
+    let mut out = Vec::new();
+    let bound = size as u64 + 1;
     match codec(compression)? {
         CompressionType::None => return Ok(payload.to_vec()),
         _ if size > UNCOMPRESSED_BYTES_MAX => return Err(CompressionError::TooLarge(size)),

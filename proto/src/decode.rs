@@ -195,7 +195,8 @@ pub fn decode_connect(command: &[u8]) -> Result<CommandConnect, DecodeError> {
 /// Malformed protobuf, another command, a missing `consumer_id`, `ack_type`, or part of a message id.
 pub fn decode_ack(command: &[u8]) -> Result<CommandAck, DecodeError> {
     let mut ack = CommandAck::default();
-    let (mut has_consumer, mut has_type) = (false, false);
+    let mut has_consumer = false;
+    let mut has_type = false;
     sub_command(command, Type::Ack, |body| {
         ack.merge(body)?;
         let mut reader = Reader::new(body);
@@ -222,7 +223,8 @@ pub fn decode_ack(command: &[u8]) -> Result<CommandAck, DecodeError> {
 /// Checks that a message id has both a ledger and an entry id. A missing one would silently be read as 0.
 fn check_message_id(body: &[u8]) -> Result<(), DecodeError> {
     let mut reader = Reader::new(body);
-    let (mut ledger, mut entry) = (false, false);
+    let mut ledger = false;
+    let mut entry = false;
     while let Some(key) = reader.next_key()? {
         ledger |= key.field == 1;
         entry |= key.field == 2;

@@ -42,7 +42,8 @@ impl<'a> PropertiesView<'a> {
 }
 
 fn pair(encoded: &[u8]) -> Result<(&str, &str), DecodeError> {
-    let (mut reader, mut pair) = (Reader::new(encoded), ("", ""));
+    let mut reader = Reader::new(encoded);
+    let mut pair = ("", "");
     while let Some(key) = reader.next_key()? {
         match key.field {
             1 => pair.0 = reader.str(key)?,
@@ -83,7 +84,10 @@ impl<'a> MemberView<'a> {
         let metadata = rest
             .get(..u32::from_be_bytes(*size) as usize)
             .ok_or(DecodeError::BadSize("single message metadata size"))?;
-        let (mut key, mut payload_size, mut null_value, mut compacted_out) = (None, None, false, false);
+        let mut key = None;
+        let mut payload_size = None;
+        let mut null_value = false;
+        let mut compacted_out = false;
         let mut reader = Reader::new(metadata);
         while let Some(field) = reader.next_key()? {
             match field.field {
@@ -137,7 +141,8 @@ mod tests {
             for decoded in BatchIter::new(batch.clone().into(), 2) {
                 let view = MemberView::take(&mut rest);
                 let Ok(decoded) = decoded else { break };
-                let (view, mut properties) = (view.unwrap(), Vec::new());
+                let view = view.unwrap();
+                let mut properties = Vec::new();
                 view.properties.for_each(|key, value| properties.push(KeyValue { key: key.into(), value: value.into() }));
                 prop_assert_eq!(properties, decoded.metadata.properties.clone());
                 prop_assert_eq!(view.key, decoded.metadata.partition_key.as_deref());

@@ -91,7 +91,8 @@ fn pieces(buf: &mut impl Buf, context: DecodeContext) -> Result<Vec<Bytes>, Deco
         // make it decode a truncated field.
         field::merge(WireType::LengthDelimited, &mut Bytes::new(), &mut &[1_u8][..], context)?;
     }
-    let (mut left, mut out) = (len as usize, Vec::with_capacity(1));
+    let mut left = len as usize;
+    let mut out = Vec::with_capacity(1);
     while left > 0 {
         let piece = buf.copy_to_bytes(buf.chunk().len().min(left));
         left -= piece.len();
@@ -133,7 +134,8 @@ mod tests {
             let packed = Packed { table: Bytes::new(), data: vec![data.clone().into()] };
             let whole = Bytes::from(packed.encode_to_vec());
             let cut = cut.index(whole.len());
-            let (front, back) = (whole.slice(..cut), whole.slice(cut..));
+            let front = whole.slice(..cut);
+            let back = whole.slice(cut..);
             let got = Packed::decode(front.chain(back)).unwrap();
             prop_assert!(got.data.len() <= 2);
             prop_assert!(got.data.iter().all(|piece| !piece.is_empty() && whole.as_ptr_range().contains(&piece.as_ptr())));
@@ -142,7 +144,8 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_decode_like_the_derived_codec(bytes: Vec<u8>) {
-            let (ours, plain) = (Packed::decode(&bytes[..]), Plain::decode(&bytes[..]));
+            let ours = Packed::decode(&bytes[..]);
+            let plain = Plain::decode(&bytes[..]);
             prop_assert_eq!(ours.is_ok(), plain.is_ok());
             if let (Ok(ours), Ok(plain)) = (ours, plain) {
                 prop_assert_eq!(ours.into_blob(), (plain.table, plain.data));

@@ -84,7 +84,8 @@ impl Replica<'_> {
     /// # Errors
     /// Malformed protobuf.
     pub fn metadata(&self, original: &[u8]) -> Result<Vec<u8>, DecodeError> {
-        let (mut out, mut reader) = (Vec::with_capacity(original.len() + 128), Reader::new(original));
+        let mut out = Vec::with_capacity(original.len() + 128);
+        let mut reader = Reader::new(original);
         loop {
             let start = reader.rest();
             let Some(key) = reader.next_key()? else { break };

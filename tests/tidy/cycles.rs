@@ -35,7 +35,8 @@ pub(crate) fn find(sources: &[(String, String)]) -> BTreeSet<String> {
 }
 
 fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
-    let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![from];
     while let Some(module) = pending.pop() {
         pending.extend(graph[module].iter().filter(|next| seen.insert(**next)));
     }
@@ -83,7 +84,8 @@ fn paths(text: &str) -> Vec<Vec<&str>> {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(text);
     let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_' && c != ':';
-    let (mut found, mut prefixes) = (Vec::new(), Vec::<Vec<&str>>::new());
+    let mut found = Vec::new();
+    let mut prefixes = Vec::<Vec<&str>>::new();
     for word in lines.flat_map(|line| line.split_inclusive(is_separator)) {
         let parts = word.trim_end_matches(is_separator).split("::").filter(|part| !part.is_empty());
         let path: Vec<&str> = prefixes.last().into_iter().flatten().copied().chain(parts).collect();

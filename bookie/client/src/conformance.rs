@@ -62,7 +62,8 @@ impl Case {
     }
 
     async fn read_from(&self, to: &BookieRef, first: u64, last: u64, bytes_max: usize) -> ReadAnswer {
-        let (first, last) = (id(first), id(last));
+        let first = id(first);
+        let last = id(last);
         self.rpc.read(to, Read { ledger: self.ledger, first, last, bytes_max, class: ReadClass::Tail }).await
     }
 
@@ -287,7 +288,8 @@ async fn fence_returns_up_to_one_mebibyte_from_the_lac(c: Case) {
 async fn a_batched_fence_counts_once_and_reports_the_end(c: Case) {
     let add = Add { lac: Some(id(1)), lafr: Some(id(0)), ..c.adding(1, c.of(&[0, 1, 3])) };
     c.send(&c.me, add).await.expect("an add");
-    let (present, last) = (vec![run(0, 1), run(3, 3)], Some(LastEntry::from(&c.of(&[3])[0])));
+    let present = vec![run(0, 1), run(3, 3)];
+    let last = Some(LastEntry::from(&c.of(&[3])[0]));
     let end = LedgerEnd { lac: Some(id(1)), lafr: Some(id(0)), present, last, is_intact: true };
     assert_eq!(c.fence_end(1 << 32).await, Ok(end));
     for term in [2, 1 << 32] {

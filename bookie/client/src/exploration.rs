@@ -116,7 +116,8 @@ fn the_schedules_reach_the_rare_paths() {
 #[test]
 fn a_seed_replays_identically() {
     for seed in [3, 17, 1234] {
-        let (a, b) = (schedule(seed, step_with_owners).unwrap(), schedule(seed, step_with_owners).unwrap());
+        let a = schedule(seed, step_with_owners).unwrap();
+        let b = schedule(seed, step_with_owners).unwrap();
         assert_eq!(a.digest(), b.digest());
     }
 }

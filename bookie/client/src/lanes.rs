@@ -144,8 +144,10 @@ mod tests {
     #[test]
     fn each_ledger_keeps_its_order() {
         const LEDGERS: u64 = 5;
-        let (mut lanes, mut rng) = (Lanes::default(), Rng::seeded(1));
-        let (mut pushed, mut served) = ([0; LEDGERS as usize], [0; LEDGERS as usize]);
+        let mut lanes = Lanes::default();
+        let mut rng = Rng::seeded(1);
+        let mut pushed = [0; LEDGERS as usize];
+        let mut served = [0; LEDGERS as usize];
         for step in 0..20_000 {
             if step < 10_000 && rng.below(2) == 0 {
                 let ledger = rng.below(LEDGERS);

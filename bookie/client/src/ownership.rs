@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn a_recovery_outranks_the_writers_of_its_epoch_but_not_of_the_next() {
         let at = |epoch| Ownership { epoch: OwnerEpoch(epoch), guard: Vec::new() };
-        let (resumed, recovery) = (at(5).resume_term().unwrap(), at(5).recovery_term(Term(1)));
+        let resumed = at(5).resume_term().unwrap();
+        let recovery = at(5).recovery_term(Term(1));
         assert!(resumed < recovery && Some(recovery) < at(6).resume_term());
         assert_eq!([Term(0), Term(1), resumed].map(is_recovery), [false; 3]);
         assert_eq!([Term(2), recovery].map(is_recovery), [true; 2]);

@@ -150,7 +150,8 @@ pub struct Degraded {
 
 impl fmt::Display for Degraded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ((wanted, found), (zones, stands)) = (self.bookies, self.zones);
+        let (wanted, found) = self.bookies;
+        let (zones, stands) = self.zones;
         write!(f, "{found} of {wanted} bookies, in {stands} of {zones} zones")
     }
 }

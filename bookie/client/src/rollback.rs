@@ -111,7 +111,8 @@ impl BookieRpc for RollbackBookies {
         // A bookie rejects adds to old, closed ledgers as if they were deleted (see the `watermark` module).
         // Report that as `Unknown`, so that recovery can finish with the existing copies. If the ledger is
         // known to be deleted, keep the error: recovery then restarts and finds it empty.
-        let (deleted, ledger) = (self.deleted.clone(), add.ledger);
+        let deleted = self.deleted.clone();
+        let ledger = add.ledger;
         let done = move |result| {
             done(match result {
                 Err(AddError::Tombstoned) if !deleted.lock().contains(&ledger) => {
@@ -129,7 +130,8 @@ impl BookieRpc for RollbackBookies {
         if ledger > self.up_to {
             return answer;
         }
-        let (rpc, to) = (self.rpc.clone(), to.clone());
+        let rpc = self.rpc.clone();
+        let to = to.clone();
         async move {
             match answer.await {
                 // A `DataLoss` answer can also mean that the ledger was deleted, so ask the bookie.

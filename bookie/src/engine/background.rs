@@ -111,7 +111,8 @@ impl Core {
 
     pub(super) fn flush_loop(&self) {
         let mut background = self.background.lock();
-        let (mut retry_at, mut reminded) = (None, false);
+        let mut retry_at = None;
+        let mut reminded = false;
         while !background.stop {
             background.flush_armed = false;
             reminded |= std::mem::take(&mut background.flush_due);

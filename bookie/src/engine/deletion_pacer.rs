@@ -51,9 +51,12 @@ mod tests {
 
     #[test]
     fn steps_follow_the_load_and_are_unlimited_when_idle() {
-        let (mut pacer, mut total, mut now) = (DeletionPacer::default(), 0, Duration::from_secs(60));
+        let mut pacer = DeletionPacer::default();
+        let mut total = 0;
+        let mut now = Duration::from_secs(60);
         let mut step = |written: u64, after: Duration| {
-            (total, now) = (total + written, now + after);
+            total = total + written;
+            now = now + after;
             pacer.step(total, now)
         };
         assert_eq!(step(1 << 30, INTERVAL), STEP_MIN, "writes before the deletion do not count");

@@ -92,7 +92,8 @@ impl Inbox {
 
     /// Removes the requests of one write.
     pub(super) fn take(&mut self, lane: Lane, config: &Config, now: Mono) -> Vec<(Op, Ticket)> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while let Some(more) = self.ops.front(lane).map(Op::bytes)
             && (bytes == 0 || bytes + more <= config.batch_bytes_max())
         {
@@ -100,7 +101,8 @@ impl Inbox {
             taken.extend(self.ops.pop(lane));
         }
         let state = &mut self.lanes[lane as usize];
-        (state.bytes, state.since) = (state.bytes - bytes, now);
+        state.bytes = state.bytes - bytes;
+        state.since = now;
         taken
     }
 
@@ -143,7 +145,9 @@ mod tests {
 
     #[test]
     fn a_small_add_starts_its_write_while_large_ones_are_written_and_queued() {
-        let (config, mut inbox, now) = (config(false), Inbox::default(), Mono::ZERO);
+        let config = config(false);
+        let mut inbox = Inbox::default();
+        let now = Mono::ZERO;
         (0..20).for_each(|_| inbox.push(add(1, 1 << 20), &config, now));
         while let Some(lane) = inbox.ready(&config, now) {
             inbox.claim(lane);

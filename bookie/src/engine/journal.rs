@@ -60,7 +60,8 @@ impl Core {
     }
 
     pub(super) fn journal_loop(&self) {
-        let (mut buf, mut tickets) = (AlignedBuf::zeroed(IoBuffer::SMALL), Vec::new());
+        let mut buf = AlignedBuf::zeroed(IoBuffer::SMALL);
+        let mut tickets = Vec::new();
         let mut inbox = self.inbox.lock();
         loop {
             // Without a lane, this thread writes the idle marker or records that were left over.
@@ -124,7 +125,8 @@ impl Core {
             );
             let result = self.store.write(&batch, buf);
             drop(span);
-            let (took, bytes) = (self.store.clock.mono().saturating_sub(before), batch.records_len as u64);
+            let took = self.store.clock.mono().saturating_sub(before);
+            let bytes = batch.records_len as u64;
             self.latency.sample(took, bytes);
             // Leave idle markers (writes that only confirm earlier ones as durable) out of the metrics.
             // Nobody waits for them, and under light load they are half of all writes.

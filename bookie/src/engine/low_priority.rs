@@ -107,7 +107,8 @@ impl Waiting {
 pub(super) fn start(core: &Arc<Core>, ends: Receivers, tasks: &TaskGroup) {
     let (sender, mut told) = channel::<Completion>(QUEUE_CAPACITY);
     for (n, queue) in ends.into_iter().enumerate() {
-        let (core, sender) = (core.clone(), sender.clone());
+        let core = core.clone();
+        let sender = sender.clone();
         tasks.thread(format!("far-{}-{n}", core.number), OnFailure::StopProcess, move || {
             lower_thread_priority();
             run(&core, queue, &sender);
@@ -130,7 +131,8 @@ fn run(core: &Core, mut queue: Receiver<(ReadClass, BackgroundJob)>, sender: &Se
 }
 
 fn serve(core: &Core, queue: &mut Receiver<(ReadClass, BackgroundJob)>, sender: &Sender<Completion>) {
-    let (mut waiting, mut pacer) = (Waiting::default(), ReadThrottle::default());
+    let mut waiting = Waiting::default();
+    let mut pacer = ReadThrottle::default();
     // The threads get jobs in turn, so each has an equal share of the cache and of the rate.
     let threads = core.low_priority.queues.len();
     let cache = core.store.blocks.sibling(core.store.config.block_cache / 4 / threads);

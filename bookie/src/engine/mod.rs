@@ -274,7 +274,8 @@ impl Bookie {
     /// immediately.
     pub async fn read(&self, read: Read) -> ReadAnswer {
         let clock = &self.of(read.ledger).store.clock;
-        let (start, in_progress) = (clock.mono(), self.node.histograms.traffic.start_read());
+        let start = clock.mono();
+        let in_progress = self.node.histograms.traffic.start_read();
         let answer = self.read_untimed(read).await;
         let took = clock.mono().saturating_sub(start);
         self.node.histograms.read.observe(took);
@@ -472,8 +473,8 @@ impl Bookie {
     }
 
     pub(crate) fn gauges(&self) -> EngineGauges {
-        let (mut gauges, is_serving) =
-            (EngineGauges::default(), *self.node.health.borrow() == Health::Serving);
+        let mut gauges = EngineGauges::default();
+        let is_serving = *self.node.health.borrow() == Health::Serving;
         for core in self.shards.iter() {
             gauges.writable_shards += usize::from(is_serving && !core.store.shard.lock().refuses_messages());
             core.store.blocks.add_to(&mut gauges);
@@ -559,7 +560,8 @@ impl Core {
         spawn(format!("flush-{number}"), Core::flush_loop);
         spawn(format!("files-{number}"), Core::prepare_loop);
         spawn(format!("keep-{number}"), Core::maintenance_loop);
-        let (token, stopped) = (tasks.token(), core.clone());
+        let token = tasks.token();
+        let stopped = core.clone();
         tasks.thread(format!("bookie-stop-{number}"), OnFailure::Log, move || {
             futures::executor::block_on(token.cancelled());
             stopped.stop();

@@ -24,8 +24,8 @@ impl Core {
     }
 
     pub(super) fn prepare_paced(&self) -> (bool, Vec<Answer>) {
-        let (bytes, space) =
-            (self.store.config.journal_file_size as usize, self.store.shard.lock().journal_space());
+        let bytes = self.store.config.journal_file_size as usize;
+        let space = self.store.shard.lock().journal_space();
         let urgency = |shard: &Shard| {
             let added = space.saturating_sub(shard.journal_space());
             (!shard.is_starved()).then_some(Urgency { bytes, added, space })

@@ -36,7 +36,8 @@ pub(super) struct Latency {
 
 impl Latency {
     pub(super) fn sample(&self, took: Duration, bytes: u64) {
-        let (took, mean) = (took.as_nanos() as u64, self.mean_ns.load(Ordering::Relaxed));
+        let took = took.as_nanos() as u64;
+        let mean = self.mean_ns.load(Ordering::Relaxed);
         let next = if mean == 0 { took } else { mean - mean / 8 + took / 8 };
         self.mean_ns.store(next.max(1), Ordering::Relaxed);
         self.writes.fetch_add(1, Ordering::Relaxed);
@@ -134,7 +135,8 @@ mod tests {
 
     #[test]
     fn readers_slow_down_while_the_journal_is_slow_and_never_stop() {
-        let (mut pacer, latency) = (ReadThrottle::default(), Latency::default());
+        let mut pacer = ReadThrottle::default();
+        let latency = Latency::default();
         let calm = run(&mut pacer, &latency, 0, 1000, Some((200, 1000)));
         assert!(calm > 1 << 30, "{calm}");
         run(&mut pacer, &latency, 1000, 3000, Some((5000, 1000)));
@@ -150,7 +152,8 @@ mod tests {
     #[test]
     fn mildly_elevated_latency_caps_the_rate_above_the_add_rate() {
         for (added, read) in [(1000, 180_000_000..230_000_000), (200_000, 380_000_000..460_000_000)] {
-            let (mut pacer, latency) = (ReadThrottle::default(), Latency::default());
+            let mut pacer = ReadThrottle::default();
+            let latency = Latency::default();
             run(&mut pacer, &latency, 0, 500, Some((1000, added)));
             run(&mut pacer, &latency, 500, 500, Some((1500, added)));
             let felt = run(&mut pacer, &latency, 1000, 1000, Some((1500, added)));
@@ -160,7 +163,8 @@ mod tests {
 
     #[test]
     fn a_large_read_is_paid_for_afterwards() {
-        let (mut pacer, latency) = (ReadThrottle::default(), Latency::default());
+        let mut pacer = ReadThrottle::default();
+        let latency = Latency::default();
         pacer.rate = 1e6;
         pacer.adjusted = Mono::ZERO + Duration::from_secs(100);
         assert_eq!(pacer.wait(Mono::ZERO, &latency), None);

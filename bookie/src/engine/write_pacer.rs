@@ -60,10 +60,13 @@ impl WritePacer {
     pub(super) fn next(&mut self, urgency: Urgency, now: Mono) -> Step {
         self.resumed = now;
         let elapsed = now.saturating_sub(self.begun).max(PAUSE).as_secs_f64();
-        let (bytes, added, written) = (urgency.bytes as f64, urgency.added as f64, self.written as f64);
+        let bytes = urgency.bytes as f64;
+        let added = urgency.added as f64;
+        let written = self.written as f64;
         let due_by_time = elapsed * RATE_MIN.max(bytes / LONGEST.as_secs_f64());
         let due_by_space = bytes * 2.0 * added / urgency.space.max(1) as f64;
-        let (speed, arrival) = (written / self.busy.as_secs_f64().max(1e-6), added / elapsed);
+        let speed = written / self.busy.as_secs_f64().max(1e-6);
+        let arrival = added / elapsed;
         if due_by_space - written > LAG_MAX * bytes || elapsed > 2.0 * LONGEST.as_secs_f64() {
             Step::Write(CHUNK_MAX)
         } else if written > due_by_time.max(due_by_space) && 2.0 * arrival < speed {
@@ -90,7 +93,8 @@ mod tests {
 
     /// Writes `bytes` at 1 MB/ms plus `latency_ms` per chunk, while adds fill 32 MB at `rate` MB/s.
     fn write(bytes: usize, rate: f64, latency_ms: f64) -> Outcome {
-        let (mut pacer, mut out) = (WritePacer::new(Mono::ZERO), Outcome::default());
+        let mut pacer = WritePacer::new(Mono::ZERO);
+        let mut out = Outcome::default();
         while pacer.written < bytes {
             match pacer.next(Urgency { bytes, added: out.added, space: 32 * MB }, out.took) {
                 Step::Pause(pause) => (out.took, out.paused) = (out.took + pause, out.paused + pause),

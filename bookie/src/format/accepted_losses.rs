@@ -114,7 +114,8 @@ pub(crate) fn decode(bytes: &[u8], store: u64) -> Option<Vec<AcceptedLoss>> {
     }
     let mut all = Vec::new();
     for _ in 0..f.u32()? {
-        let (incarnation, at_ms) = (Incarnation(f.u64()?), f.u64()?);
+        let incarnation = Incarnation(f.u64()?);
+        let at_ms = f.u64()?;
         let mut loss = AcceptedLoss { incarnation, at_ms, ledgers: Vec::new(), lines: Vec::new() };
         for _ in 0..f.u32()? {
             loss.ledgers.push((LedgerId(f.u64()?), LedgerId(f.u64()?)));

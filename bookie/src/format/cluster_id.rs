@@ -17,7 +17,9 @@ pub(crate) fn encode(id: u64) -> Vec<u8> {
 /// Decodes the cluster id from a `CLUSTER` file. Returns `None` if it is corrupt or of a newer version.
 pub(crate) fn decode(bytes: &[u8]) -> Option<u64> {
     let mut f = Fields(bytes);
-    let (magic, id, crc) = (f.take(8)?, f.u64()?, f.u32()?);
+    let magic = f.take(8)?;
+    let id = f.u64()?;
+    let crc = f.u32()?;
     f.end()?;
     (magic == MAGIC && crc == crc32c(&bytes[..bytes.len() - 4])).then_some(id)
 }

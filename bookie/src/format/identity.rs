@@ -69,7 +69,8 @@ impl Format {
     }
 
     fn rest(mut f: Fields<'_>, bytes: &[u8], version: u32) -> Option<Self> {
-        let (store, cluster) = (f.u64()?, f.text()?);
+        let store = f.u64()?;
+        let cluster = f.text()?;
         let (shards, data_dirs, journal_dirs) =
             if version == 1 { (1, 1, 0) } else { (f.u16()?, f.u16()?, f.u16()?) };
         let crc = f.u32()?;
@@ -117,14 +118,18 @@ impl Identity {
             magic if magic == IDENTITY_MAGIC_1 => 1,
             _ => return None,
         };
-        let (store, incarnation, boot, state) = (f.u64()?, Incarnation(f.u64()?), f.u64()?, f.u8()?);
+        let store = f.u64()?;
+        let incarnation = Incarnation(f.u64()?);
+        let boot = f.u64()?;
+        let state = f.u8()?;
         let shard = if states == 3 { f.u16()? } else { 0 };
         let crc = f.u32()?;
         f.end()?;
         // The boot count must fit in 32 bits, because it forms the upper half of a journal file's generation
         // number.
         let valid = crc == crc32c(&bytes[..bytes.len() - 4]) && state <= states && boot < u64::from(u32::MAX);
-        let (data_loss, journaled) = (state & 1 != 0, state & 2 != 0);
+        let data_loss = state & 1 != 0;
+        let journaled = state & 2 != 0;
         valid.then_some(Self { store, incarnation, boot, data_loss, journaled, shard })
     }
 }

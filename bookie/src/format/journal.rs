@@ -205,7 +205,8 @@ fn put_around_pages<'a>(out: &mut Fill<'_>, payload: &'a [u8], gaps: &mut Vec<Ga
 
 /// The pieces to write for an encoded batch with `gaps`.
 pub(crate) fn pieces<'a>(batch: &'a [u8], gaps: &[Gap<'a>]) -> Vec<&'a [u8]> {
-    let (mut pieces, mut from) = (Vec::with_capacity(2 * gaps.len() + 1), 0);
+    let mut pieces = Vec::with_capacity(2 * gaps.len() + 1);
+    let mut from = 0;
     for (at, pages) in gaps {
         pieces.extend([&batch[from..*at], pages]);
         from = at + pages.len();
@@ -217,7 +218,8 @@ pub(crate) fn pieces<'a>(batch: &'a [u8], gaps: &[Gap<'a>]) -> Vec<&'a [u8]> {
 /// Decodes one entry of a journal record or segment block from `f`, which reads from `whole`. The payload is
 /// a slice of `whole`. The entry id `u64::MAX` is rejected, because other formats store id + 1.
 pub(crate) fn decode_entry(f: &mut Fields<'_>, whole: &Bytes) -> Option<Entry> {
-    let (id, crc) = (f.u64().filter(|id| *id < u64::MAX).map(EntryId)?, f.u32()?);
+    let id = f.u64().filter(|id| *id < u64::MAX).map(EntryId)?;
+    let crc = f.u32()?;
     let header = Header::decode(&f.array()?).ok()?;
     let len = f.u32()? as usize;
     let payload = whole.slice_ref(f.take(len)?);
@@ -304,7 +306,8 @@ pub(crate) fn encode_with_gaps<'a>(
     }
     fill.u32(len as u32);
     fill.u32(records.len() as u32);
-    let (mut sum, mut summed) = (Crc32c::new().update(&store.to_le_bytes()), 8);
+    let mut sum = Crc32c::new().update(&store.to_le_bytes());
+    let mut summed = 8;
     for record in records {
         record.encode(&mut fill, gaps.as_deref_mut());
         if let Record::Add { ledger, entry } = record {
@@ -336,7 +339,9 @@ pub(crate) fn claimed(bytes: &[u8], generation: u64) -> Option<(u64, usize)> {
     let magic = f.take(4)? == BATCH_MAGIC;
     let _crc = f.u32()?;
     let own = f.u64()? == generation;
-    let (seq, _durable, records_len) = (f.u64()?, f.u64()?, f.u32()? as usize);
+    let seq = f.u64()?;
+    let _durable = f.u64()?;
+    let records_len = f.u32()? as usize;
     (magic && own).then(|| (seq, batch_len(records_len)))
 }
 
@@ -347,7 +352,9 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
     let Some(mut head) = batch.get(BATCH_HEADER - 8..BATCH_HEADER).map(Fields) else { return Vec::new() };
     let (Some(len), Some(count)) = (head.u32(), head.u32()) else { return Vec::new() };
     let records = batch.slice(BATCH_HEADER..BATCH_HEADER.saturating_add(len as usize).min(batch.len()));
-    let (mut sure, mut likely, mut f) = (Vec::new(), Vec::new(), Fields(&records));
+    let mut sure = Vec::new();
+    let mut likely = Vec::new();
+    let mut f = Fields(&records);
     let mut doubt = false;
     for _ in 0..count {
         let rest = f.0;
@@ -366,7 +373,8 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
                 let Some(next) = rest.get(ADD_HEAD + end as usize..).filter(|_| rest[0] == ADD) else {
                     return sure;
                 };
-                (f, doubt) = (Fields(next), true);
+                f = Fields(next);
+                doubt = true;
             }
         }
     }
@@ -380,7 +388,8 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
 pub(crate) fn has_only_intact_adds(batch: &Bytes) -> bool {
     let records = || {
         let mut f = Fields(batch.get(BATCH_HEADER - 8..)?);
-        let (len, count) = (f.u32()?, f.u32()?);
+        let len = f.u32()?;
+        let count = f.u32()?;
         decode_records(&batch.slice_ref(f.take(len as usize)?), count)
     };
     let is_corrupt =
@@ -402,7 +411,8 @@ pub(crate) fn decode_batch(bytes: &[u8], store: u64, generation: u64) -> Option<
     }
     let crc = f.u32()?;
     let head = BatchHead { generation: f.u64()?, seq: f.u64()?, durable: f.u64()? };
-    let (records_len, count) = (f.u32()? as usize, f.u32()?);
+    let records_len = f.u32()? as usize;
+    let count = f.u32()?;
     if head.generation != generation || head.seq.max(head.durable) > SEQ_MAX {
         return None;
     }

@@ -47,8 +47,11 @@ pub(crate) fn decode_attributes(bytes: &[u8]) -> Option<LedgerAttributes> {
         (1, 2) => LedgerKind::CursorLog,
         _ => return None,
     };
-    let (topic, ordinal, predecessor) = (TopicId(f.u64()?), f.u64()?, f.u64()?.checked_sub(1).map(LedgerId));
-    let (owner_epoch, first_index) = (OwnerEpoch(f.u64()?), MessageIndex(f.u64()?));
+    let topic = TopicId(f.u64()?);
+    let ordinal = f.u64()?;
+    let predecessor = f.u64()?.checked_sub(1).map(LedgerId);
+    let owner_epoch = OwnerEpoch(f.u64()?);
+    let first_index = MessageIndex(f.u64()?);
     let owner = f.text()?;
     f.end()?;
     Some(LedgerAttributes { kind, owner, topic, ordinal, predecessor, owner_epoch, first_index })
@@ -72,11 +75,16 @@ impl LedgerRow {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut f = Fields(bytes);
-        let (version, flags) = (f.u8()?, f.u8()?);
+        let version = f.u8()?;
+        let flags = f.u8()?;
         if version != 1 || flags > 7 {
             return None;
         }
-        let (term, sealed, lac, lafr, flushed) = (f.u64()?, f.id()?, f.id()?, f.id()?, f.id()?);
+        let term = f.u64()?;
+        let sealed = f.id()?;
+        let lac = f.id()?;
+        let lafr = f.id()?;
+        let flushed = f.id()?;
         let attributes = match flags & 4 {
             0 => {
                 f.end()?;

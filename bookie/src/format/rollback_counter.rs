@@ -22,7 +22,9 @@ pub(crate) fn encode(count: u64, name: &str) -> Vec<u8> {
 pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, String)> {
     let mut f = Fields(bytes);
     let magic = f.take(8)?;
-    let (count, name, crc) = (f.u64()?, f.text()?, f.u32()?);
+    let count = f.u64()?;
+    let name = f.text()?;
+    let crc = f.u32()?;
     f.end()?;
     (magic == MAGIC && crc == crc32c(&bytes[..bytes.len() - 4])).then_some((count, name))
 }

@@ -183,7 +183,10 @@ pub(crate) struct Entries {
 /// Verifies a block and returns its entries, or `None` if it is corrupt.
 pub(crate) fn open_block(block: &Bytes, segment: u64, offset: u64) -> Option<Entries> {
     let mut f = Fields(block);
-    let (magic, crc, len, count) = (f.take(4)?, f.u32()?, f.u32()? as usize, f.u32()?);
+    let magic = f.take(4)?;
+    let crc = f.u32()?;
+    let len = f.u32()? as usize;
+    let count = f.u32()?;
     let valid = magic == BLOCK_MAGIC && f.0.len() == len && crc == block_crc(segment, offset, &block[8..]);
     valid.then(|| Entries { bytes: block.slice(BLOCK_HEADER..), left: count, layout: Layout::Sorted })
 }
@@ -193,9 +196,12 @@ pub(crate) fn open_listed(bytes: &Bytes, segment: u64, block: &Block) -> Option<
     if bytes.first() != Some(&ADD) {
         return open_block(bytes, segment, block.offset);
     }
-    let (mut f, mut count) = (Fields(bytes), 0);
+    let mut f = Fields(bytes);
+    let mut count = 0;
     while !f.0.is_empty() {
-        let (kind, ledger, entry) = (f.u8()?, LedgerId(f.u64()?), decode_entry(&mut f, bytes)?);
+        let kind = f.u8()?;
+        let ledger = LedgerId(f.u64()?);
+        let entry = decode_entry(&mut f, bytes)?;
         let is_in_place = ledger == block.ledger && entry.id.0.checked_sub(block.first) == Some(count.into());
         if kind != ADD || !is_in_place || !entry.verify(ledger) {
             return None;
@@ -211,15 +217,17 @@ impl Entries {
         let after_earlier = |rest| {
             let mut f = Fields(rest);
             f.take(self.layout.prefixes().1)?;
-            let (position, _, len) =
-                ((LedgerId(f.u64()?), EntryId(f.u64()?)), f.take(4 + HEADER_LEN)?, f.u32()?);
+            let position = (LedgerId(f.u64()?), EntryId(f.u64()?));
+            f.take(4 + HEADER_LEN)?;
+            let len = f.u32()?;
             f.take(len as usize).filter(|_| position < first).map(|_| f.0)
         };
         let mut rest = &self.bytes[..];
         while self.left > 0
             && let Some(after) = after_earlier(rest)
         {
-            (rest, self.left) = (after, self.left - 1);
+            rest = after;
+            self.left = self.left - 1;
         }
         self.bytes = self.bytes.slice(self.bytes.len() - rest.len()..);
     }
@@ -256,7 +264,9 @@ pub(crate) fn entry_at(block: &Bytes, at: usize) -> Option<(Option<(LedgerId, En
 /// verified.
 pub(crate) fn block_len(head: &[u8]) -> Option<u64> {
     let mut f = Fields(head);
-    let (magic, _crc, len) = (f.take(4)?, f.u32()?, f.u32()?);
+    let magic = f.take(4)?;
+    let _crc = f.u32()?;
+    let len = f.u32()?;
     (magic == BLOCK_MAGIC).then_some(u64::from(len) + BLOCK_HEADER as u64)
 }
 
@@ -264,7 +274,10 @@ pub(crate) fn block_len(head: &[u8]) -> Option<u64> {
 /// trailer. Returns `None` if the magic is wrong.
 pub(crate) fn footer_len(trailer: &[u8; TRAILER]) -> Option<u64> {
     let mut t = Fields(trailer);
-    let (magic, _, runs, blocks) = (t.take(8)?, t.u64()?, u64::from(t.u32()?), u64::from(t.u32()?));
+    let magic = t.take(8)?;
+    t.u64()?;
+    let runs = u64::from(t.u32()?);
+    let blocks = u64::from(t.u32()?);
     (magic == TRAILER_MAGIC).then_some(runs * 24 + blocks * 32 + TRAILER as u64)
 }
 
@@ -301,8 +314,12 @@ impl Footer {
     pub(crate) fn decode(bytes: &[u8], segment: u64) -> Option<Self> {
         let tables = bytes.len().checked_sub(TRAILER)?;
         let mut t = Fields(&bytes[tables..]);
-        let (magic, id, runs, blocks) = (t.take(8)?, t.u64()?, t.u32()? as usize, t.u32()? as usize);
-        let (crc, version) = (t.u32()?, t.u32()?);
+        let magic = t.take(8)?;
+        let id = t.u64()?;
+        let runs = t.u32()? as usize;
+        let blocks = t.u32()? as usize;
+        let crc = t.u32()?;
+        let version = t.u32()?;
         let sum = Crc32c::new().update(&bytes[..bytes.len() - 8]).value();
         let len = runs.checked_mul(24)?.checked_add(blocks.checked_mul(32)?)?;
         if magic != TRAILER_MAGIC || id != segment || sum != crc || len != tables {

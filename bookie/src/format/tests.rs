@@ -94,9 +94,13 @@ fn segment_row() -> SegmentRow {
 
 fn golden() -> Vec<(&'static str, Vec<u8>)> {
     let (batch, end) = batch();
-    let (store, cluster) = (0x1122, "c".to_owned());
+    let store = 0x1122;
+    let cluster = "c".to_owned();
     let format = Format { version: 2, store, cluster, shards: 3, data_dirs: 2, journal_dirs: 1 };
-    let (incarnation, data_loss, journaled, shard) = (Incarnation(3), true, true, 2);
+    let incarnation = Incarnation(3);
+    let data_loss = true;
+    let journaled = true;
+    let shard = 2;
     let identity = Identity { store, incarnation, boot: 4, data_loss, journaled, shard };
     let row = LedgerRow {
         term: Term(2),
@@ -229,7 +233,8 @@ fn a_block_of_a_bulk_file_is_verified_by_its_entries() {
     let entries = [entry(1, 4, b"ab"), entry(1, 5, b"c")];
     let mut records = vec![Record::Padding { zeros: 2 }];
     records.extend(entries.clone().map(|entry| Record::Add { ledger: LedgerId(1), entry }));
-    let (mut out, len) = (vec![1; 4096], records.iter().map(Record::len).sum());
+    let mut out = vec![1; 4096];
+    let len = records.iter().map(Record::len).sum();
     journal::encode_batch(&mut out, 0x1122, BatchHead { generation: 7, seq: 8, durable: 6 }, &records, len);
     let body = Bytes::copy_from_slice(&out[journal::BATCH_HEADER..][..len]);
     assert_eq!((&body[..7], journal::decode_records(&body, 3)), (&[10, 2, 0, 0, 0, 0, 0][..], Some(records)));

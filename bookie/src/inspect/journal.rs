@@ -28,7 +28,9 @@ impl Report<'_> {
         for (number, file) in files.iter().enumerate() {
             let own = batches.iter().filter(|b| b.file == number);
             let seqs = own.clone().map(|b| b.found.head.seq);
-            let (count, low, high) = (own.clone().count(), seqs.clone().min(), seqs.max());
+            let count = own.clone().count();
+            let low = seqs.clone().min();
+            let high = seqs.max();
             match file.generation {
                 Some(generation) => writeln!(
                     self.out,
@@ -93,7 +95,8 @@ impl Report<'_> {
             let seq = batch.found.head.seq;
             match record {
                 Record::Add { ledger, entry } => {
-                    let (id, len) = (entry.id, entry.payload.len());
+                    let id = entry.id;
+                    let len = entry.payload.len();
                     let sound = if entry.verify(*ledger) { "" } else { ", checksum wrong" };
                     writeln!(self.out, "    {seq}: add {ledger}:{id}, {len} B{sound}")?;
                 }

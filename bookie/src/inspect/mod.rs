@@ -206,7 +206,8 @@ impl Report<'_> {
     /// Lists the data losses that an operator has accepted. They do not count as problems.
     fn losses(&mut self, place: &ShardPaths, id: u64) -> io::Result<()> {
         for loss in accepted_losses(self.disk, std::slice::from_ref(place), id)? {
-            let (incarnation, at) = (loss.incarnation, loss.at_ms);
+            let incarnation = loss.incarnation;
+            let at = loss.at_ms;
             writeln!(self.out, "  data loss of incarnation {incarnation}, accepted at {at} ms")?;
             for (first, last) in &loss.ledgers {
                 match last.0 {
@@ -227,7 +228,8 @@ impl Report<'_> {
         match found {
             Some(i) if (i.store, i.shard) == (id, place.shard) => {
                 let state = if i.data_loss { "lost data" } else { "sound" };
-                let (incarnation, boot) = (i.incarnation, i.boot);
+                let incarnation = i.incarnation;
+                let boot = i.boot;
                 writeln!(self.out, "  {}: incarnation {incarnation}, start {boot}, {state}", path.display())?;
                 if i.data_loss {
                     self.findings

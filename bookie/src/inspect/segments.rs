@@ -43,7 +43,10 @@ impl Report<'_> {
             return Ok(());
         };
         let dead = gc::dead_blocks(&footer, |ledger| gone(content, ledger));
-        let (mut entries, mut bytes, mut bad, mut accepted) = (0, 0, 0, 0);
+        let mut entries = 0;
+        let mut bytes = 0;
+        let mut bad = 0;
+        let mut accepted = 0;
         let dropped = |offset| content.dropped.iter().any(|b| (b.segment, b.offset) == (row.id, offset));
         for (block, _) in footer.blocks.iter().zip(&dead).filter(|(_, dead)| !**dead) {
             if dropped(block.offset) {

@@ -61,7 +61,8 @@ impl BulkFile {
         new.write_all_at(page.as_slice(), 0)?;
         new.sync_data()?;
         disk.sync_dir(path.parent().unwrap_or(path))?;
-        let (file, path) = (disk.open(path, OpenMode::JournalDirect)?, path.to_owned());
+        let file = disk.open(path, OpenMode::JournalDirect)?;
+        let path = path.to_owned();
         Ok(Self {
             id,
             generation,
@@ -77,7 +78,8 @@ impl BulkFile {
     pub(crate) fn track(&self, batch: &Batch, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _writing = self.writing.read();
         write()?;
-        let (mut placed, mut offset) = (self.placed.lock(), batch.offset + BATCH_HEADER as u64);
+        let mut placed = self.placed.lock();
+        let mut offset = batch.offset + BATCH_HEADER as u64;
         for record in &batch.records {
             let len = record.len() as u64;
             if let Record::Add { ledger, entry } = record {
@@ -124,7 +126,8 @@ impl BulkFile {
         used: u64,
     ) -> io::Result<Option<SegmentRow>> {
         let (Some(low), Some(high)) = (footer.runs.first(), footer.runs.last()) else { return Ok(None) };
-        let (bytes, file) = (footer.encode(self.id), disk.open(&self.path, OpenMode::ReadWrite)?);
+        let bytes = footer.encode(self.id);
+        let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let len = used + bytes.len() as u64;
         file.write_all_at(&bytes, used)?;
         // A short file without a footer counts as truncated, so the footer must be durable first.

@@ -161,7 +161,8 @@ fn is_truncated(disk: &dyn Disk, path: &std::path::Path, file: &mut Window) -> i
         return Ok(false);
     }
     // The footer ends within a page, and the window shows only whole pages.
-    let (whole, mut trailer) = (disk.open(path, OpenMode::Read)?, [0; TRAILER]);
+    let whole = disk.open(path, OpenMode::Read)?;
+    let mut trailer = [0; TRAILER];
     match whole.read_exact_at(&mut trailer, whole.len()?.saturating_sub(TRAILER as u64)) {
         Err(error) if unreadable(&error) => Ok(true),
         read => read.map(|()| footer_len(&trailer).is_none()),
@@ -289,7 +290,8 @@ impl Window {
             for (number, piece) in self.buf.as_mut_slice()[..filled].chunks_mut(PIECE).enumerate() {
                 read(&*self.file, piece, at + number * PIECE, &mut self.bad)?;
             }
-            (self.start, self.filled) = (at, filled);
+            self.start = at;
+            self.filled = filled;
         }
         Ok(&self.buf.as_slice()[at - self.start..][..wanted])
     }

@@ -138,7 +138,8 @@ impl Traffic {
 }
 
 pub(super) fn add(page: &mut Page, labels: &Labels, bookie: &crate::Bookie, stats: &StoreStats) {
-    let (traffic, now) = (&bookie.histograms().traffic, bookie.now());
+    let traffic = &bookie.histograms().traffic;
+    let now = bookie.now();
     page.add_all(STORE, labels, stats);
     page.add_all(ENGINE, labels, &bookie.gauges());
     page.add_all(TRAFFIC, labels, traffic);

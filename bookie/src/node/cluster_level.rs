@@ -13,7 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Allows bulk files once the cluster level rules out a return to a release that cannot read them.
 pub fn follow_level(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
-    let (bookie, stop) = (bookie.clone(), tasks.token());
+    let bookie = bookie.clone();
+    let stop = tasks.token();
     let follow = async move {
         while !cluster_level::read(&*meta, &keys).await.is_ok_and(|level| level >= Level::EXTENDED_STATE) {
             tokio::time::sleep(POLL_INTERVAL).await;

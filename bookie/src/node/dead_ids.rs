@@ -17,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// Polls the dead-id watermark (the ledger id up to which all writers are rejected) and applies it to
 /// `bookie`, until `tasks` stop.
 pub fn follow_watermark(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
-    let (bookie, stop) = (bookie.clone(), tasks.token());
+    let bookie = bookie.clone();
+    let stop = tasks.token();
     tasks.spawn("dead-id watermark", OnFailure::Log, async move {
         let mut applied = None;
         let looking = async {

@@ -20,12 +20,17 @@ pub(super) fn spawn_reporter(
     tasks: &TaskGroup,
 ) {
     let mut level = bookie.disk_space();
-    let (config, disk, metadata) = (config.clone(), deps.disk.clone(), deps.metadata.clone());
-    let (keys, threads, stop) = (Keys::new(&config.cluster), tasks.clone(), tasks.token());
+    let config = config.clone();
+    let disk = deps.disk.clone();
+    let metadata = deps.metadata.clone();
+    let keys = Keys::new(&config.cluster);
+    let threads = tasks.clone();
+    let stop = tasks.token();
     let report = async move {
         let mut reported: Option<u64> = None;
         loop {
-            let (disk, store) = (disk.clone(), config.clone());
+            let disk = disk.clone();
+            let store = config.clone();
             match on_thread(&threads, "bookie-space", move || measure(&*disk, &store)).await {
                 Ok(space) if reported.is_none_or(|last| last.abs_diff(space.bytes) > last / STEP) => {
                     let ops = vec![space.put(&keys, &config.id)];

@@ -116,7 +116,9 @@ impl HttpServer {
             .route("/ready", get(ready))
             .with_state(server.clone());
         for listener in listeners {
-            let (limiter, clock, router) = (limiter.clone(), clock.clone(), router.clone());
+            let limiter = limiter.clone();
+            let clock = clock.clone();
+            let router = router.clone();
             let serving = http::serve(listener, limiter, clock, router, http::HEAD_TIMEOUT, tasks.token());
             tasks.spawn("bookie-http", OnFailure::StopProcess, serving);
         }
@@ -134,7 +136,8 @@ impl HttpServer {
 }
 
 async fn scrape(State(server): State<HttpServer>) -> impl IntoResponse {
-    let (mut page, labels) = (Page::default(), &server.0.labels);
+    let mut page = Page::default();
+    let labels = &server.0.labels;
     if let Some(probe) = server.probe() {
         add_metrics(&mut page, labels, &probe.bookie);
     }

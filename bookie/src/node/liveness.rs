@@ -56,9 +56,11 @@ impl Liveness {
         ttl: Duration,
         tasks: &TaskGroup,
     ) -> Self {
-        let (end, (sender, ended)) = (tasks.token().child_token(), watch::channel(false));
+        let end = tasks.token().child_token();
+        let (sender, ended) = watch::channel(false);
         let (renewals, expires) = watch::channel(None);
-        let (renewer, until) = (LeaseRenewer { meta, key, value, ttl, expires: renewals }, end.clone());
+        let renewer = LeaseRenewer { meta, key, value, ttl, expires: renewals };
+        let until = end.clone();
         tasks.thread("bookie-lease", OnFailure::StopProcess, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.expect("the system grants a small runtime at start-up");
@@ -162,7 +164,8 @@ mod tests {
     #[tokio::test]
     async fn the_key_comes_back_after_its_lease_ran_out_and_goes_at_the_end() {
         let clock = Arc::new(ManualClock::default());
-        let (store, tasks) = (Arc::new(MemoryStore::new(clock.clone())), TaskGroup::new());
+        let store = Arc::new(MemoryStore::new(clock.clone()));
+        let tasks = TaskGroup::new();
         let mut events = store.watch("live").await.unwrap();
         let ttl = Duration::from_millis(60);
         let liveness = Liveness::start(store.clone(), "live".into(), "me".into(), ttl, &tasks);

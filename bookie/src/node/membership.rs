@@ -47,7 +47,8 @@ impl<'a> Membership<'a> {
         parts: &'a NodeDeps,
         tasks: &'a TaskGroup,
     ) -> Result<Self, NodeError> {
-        let (disk, file) = (parts.disk.clone(), config.data_dir.join(FILE));
+        let disk = parts.disk.clone();
+        let file = config.data_dir.join(FILE);
         let bytes = on_thread(tasks, "bookie-cluster", move || Ok(read_file(&*disk, &file)?)).await?;
         let on_disk = bytes.as_deref().and_then(format::decode);
         let unreadable = bytes.is_some() && on_disk.is_none();
@@ -96,7 +97,8 @@ impl<'a> Membership<'a> {
         if self.on_disk.is_some() {
             return Ok(());
         }
-        let (disk, dir) = (self.parts.disk.clone(), self.data_dir.to_owned());
+        let disk = self.parts.disk.clone();
+        let dir = self.data_dir.to_owned();
         let write = move || Ok(replace_file(&*disk, &dir, FILE, &format::encode(id))?);
         // Only warn if the write fails. A bookie must be able to start on a full disk, because it has to run
         // to delete data.

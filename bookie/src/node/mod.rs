@@ -200,8 +200,10 @@ async fn renew(config: &crate::Config, parts: &NodeDeps) -> Result<(), NodeError
     // Retry while the store is in use: the node that just stopped may hold its directory lock for a moment.
     let mut left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
     loop {
-        let (tasks, config) = (TaskGroup::new(), config.clone());
-        let (disk, clock) = (parts.disk.clone(), parts.clock.clone());
+        let tasks = TaskGroup::new();
+        let config = config.clone();
+        let disk = parts.disk.clone();
+        let clock = parts.clock.clone();
         match on_thread(&tasks, "bookie-renew", move || crate::promote(config, disk, clock)).await {
             Err(OpenError::InUse(_)) if left > 0 => {
                 left -= 1;
@@ -227,7 +229,8 @@ impl Node {
     /// See [`NodeError`].
     pub fn start(config: Config, parts: NodeDeps) -> LocalBoxFuture<'static, Result<Self, NodeError>> {
         Box::pin(async move {
-            let (service_tasks, storage_tasks) = (TaskGroup::new(), TaskGroup::new());
+            let service_tasks = TaskGroup::new();
+            let storage_tasks = TaskGroup::new();
             let started = Self::start_in(config, parts, service_tasks.clone(), storage_tasks.clone()).await;
             if started.is_err() {
                 service_tasks.stop();
@@ -281,7 +284,8 @@ impl Node {
         report_scrubs(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         follow_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         follow_level(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
-        let (metadata, key) = (parts.metadata, keys.live_bookie(bookie.id()));
+        let metadata = parts.metadata;
+        let key = keys.live_bookie(bookie.id());
         let liveness =
             liveness::Liveness::start(metadata.clone(), key, live.encode(), config.lease_ttl, &storage_tasks);
         Ok(Self {
@@ -324,8 +328,10 @@ impl Node {
 
     /// Waits for an error that stops the node.
     pub async fn failure(&self) -> NodeError {
-        let (mut health, mut ended) = (self.bookie.health(), self.ended.clone());
-        let (id, incarnation) = (self.bookie.id(), self.bookie.incarnation());
+        let mut health = self.bookie.health();
+        let mut ended = self.ended.clone();
+        let id = self.bookie.id();
+        let incarnation = self.bookie.incarnation();
         let is_released = |view: &View| {
             let record = view.bookies.get(id).and_then(|known| known.record.as_ref());
             record.is_some_and(|r| r.incarnation == incarnation && r.state == NodeState::Lost)
@@ -467,14 +473,17 @@ async fn open(config: &crate::Config, parts: &NodeDeps, tasks: &TaskGroup) -> Re
         |store| registration::check_not_another_bookie(&*parts.metadata, &keys, &config.id, store);
     // Check whose store this is before opening it: opening with the wrong directories would record a data
     // loss in them.
-    let (looked_at, disk) = (config.clone(), parts.disk.clone());
+    let looked_at = config.clone();
+    let disk = parts.disk.clone();
     let whose =
         on_thread(tasks, "bookie-whose", move || Ok(crate::identify_store(&looked_at, &*disk)?)).await;
     if let Ok(StoreIdentity::Store { incarnation, .. }) = whose {
         check_not_another_bookie(incarnation).await?;
     }
-    let (opened, disk, clock, group) =
-        (config.clone(), parts.disk.clone(), parts.clock.clone(), tasks.clone());
+    let opened = config.clone();
+    let disk = parts.disk.clone();
+    let clock = parts.clock.clone();
+    let group = tasks.clone();
     let bookie = on_thread(tasks, "bookie-open", move || Bookie::open(opened, disk, clock, &group)).await?;
     // Check the store's owner again: the incarnation of a corrupt store may be known only after opening.
     check_not_another_bookie(bookie.incarnation()).await?;

@@ -205,7 +205,8 @@ pub(super) async fn amend(
 pub(super) async fn with_retries<T>(
     mut ask: impl AsyncFnMut() -> Result<Option<T>, NodeError>,
 ) -> Result<T, NodeError> {
-    let (mut rng, mut failures) = (Rng::from_system(), 0);
+    let mut rng = Rng::from_system();
+    let mut failures = 0;
     loop {
         match ask().await {
             Ok(Some(answer)) => return Ok(answer),

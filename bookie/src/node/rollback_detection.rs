@@ -279,7 +279,9 @@ impl RollbackDetector {
         &self,
         work: impl FnOnce(&dyn Disk, &Path, &BookieId) -> io::Result<T> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let (disk, dir, id) = (self.disk.clone(), self.data_dir.clone(), self.bookie.id().clone());
+        let disk = self.disk.clone();
+        let dir = self.data_dir.clone();
+        let id = self.bookie.id().clone();
         Ok(super::on_thread(&self.tasks, "bookie-seen", move || Ok(work(&*disk, &dir, &id)?)).await?)
     }
 }

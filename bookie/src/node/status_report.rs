@@ -19,8 +19,10 @@ struct StatusReport {
 
 /// Keeps corruption and disk usage up to date in the bookie's metadata record, until `tasks` stop.
 pub(super) fn spawn_reporter(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
-    let (mut damage, mut room) = (bookie.damage(), bookie.disk_space());
-    let (bookie, stop) = (bookie.clone(), tasks.token());
+    let mut damage = bookie.damage();
+    let mut room = bookie.disk_space();
+    let bookie = bookie.clone();
+    let stop = tasks.token();
     tasks.spawn("bookie-news", OnFailure::Log, async move {
         let reporting = async {
             // Report before waiting for a change: the status may have changed since registration.
@@ -45,7 +47,8 @@ pub(super) fn spawn_reporter(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &
 }
 
 async fn with_retries(meta: &dyn MetadataStore, keys: &Keys, bookie: &Bookie, report: StatusReport) {
-    let (mut rng, mut failures) = (Rng::from_system(), 0);
+    let mut rng = Rng::from_system();
+    let mut failures = 0;
     loop {
         match publish(meta, keys, bookie, report).await {
             Ok(Some(())) => return,

@@ -77,7 +77,8 @@ impl BlockCache {
         let part = if slot.protected { &mut state.protected } else { &mut state.probation };
         part.order.remove(&slot.used);
         part.bytes -= len;
-        (slot.used, slot.protected) = (state.clock, true);
+        slot.used = state.clock;
+        slot.protected = true;
         state.protected.order.insert(slot.used, key);
         state.protected.bytes += len;
         let block = slot.block.clone();
@@ -129,7 +130,8 @@ mod tests {
 
     #[test]
     fn sibling_caches_share_their_metrics() {
-        let (cache, block) = (BlockCache::new(10), Bytes::from_static(b"123456"));
+        let cache = BlockCache::new(10);
+        let block = Bytes::from_static(b"123456");
         let sibling = cache.sibling(10);
         [(&cache, 0), (&cache, 1), (&sibling, 0)].iter().for_each(|(cache, at)| cache.put((1, *at), &block));
         assert_eq!([&cache, &sibling].map(|cache| cache.get((1, 0)).is_some()), [false, true]);

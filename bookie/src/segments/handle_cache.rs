@@ -120,7 +120,8 @@ pub(crate) struct HandleCache {
 
 impl HandleCache {
     pub(crate) fn new(disk: Arc<dyn Disk>, config: &Config) -> Arc<Self> {
-        let (files, footers) = (Pool::new(config.segment_files), Pool::new(config.footer_cache));
+        let files = Pool::new(config.segment_files);
+        let footers = Pool::new(config.footer_cache);
         Arc::new(Self { disk, files, footers })
     }
 

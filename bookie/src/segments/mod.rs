@@ -220,7 +220,8 @@ impl Segment {
 
     /// Returns this segment's row for the manifest, updated with its current in-memory state.
     pub(crate) fn row(&self) -> SegmentRow {
-        let (live, punch_due) = (self.live.load(Ordering::Relaxed), self.punch_due.load(Ordering::Relaxed));
+        let live = self.live.load(Ordering::Relaxed);
+        let punch_due = self.punch_due.load(Ordering::Relaxed);
         SegmentRow { live, punch_due, ..self.row.clone() }
     }
 
@@ -325,7 +326,9 @@ impl Segment {
                 && expected(&footer, *at).iter().any(|(owner, _)| *owner == ledger)
         })?;
         let ids = expected(&footer, block).into_iter().find(|(owner, _)| *owner == ledger)?.1;
-        let (first, last, offset) = (ids.first, ids.last, footer.blocks[block].offset);
+        let first = ids.first;
+        let last = ids.last;
+        let offset = footer.blocks[block].offset;
         Some(format!("{file} is corrupt at offset {offset}, in entries {ledger}:{first} to {ledger}:{last}"))
     }
 
@@ -430,7 +433,8 @@ impl Segment {
             return Ok(None);
         }
         let footer = self.footer()?;
-        let (run, blocks) = (footer.run_of(ledger, id), &footer.blocks);
+        let run = footer.run_of(ledger, id);
+        let blocks = &footer.blocks;
         if run.is_some() && self.has_dropped.load(Ordering::Acquire) {
             let at = blocks.partition_point(|b| (b.ledger, b.first) <= (ledger, id.0));
             return Ok(
@@ -461,7 +465,8 @@ impl Segment {
         };
         let at = blocks.partition_point(|b| (b.ledger, b.first) <= (ledger, first.0));
         let mut at = at.checked_sub(1).ok_or(Corrupt)?;
-        let (mut out, mut bytes) = (Vec::new(), 0);
+        let mut out = Vec::new();
+        let mut bytes = 0;
         while at < blocks.len() {
             let mut end = blocks[at..].partition_point(|b| (b.ledger, b.first) <= (ledger, last.0)) + at;
             if !lock_free && self.has_dropped.load(Ordering::Acquire) {
@@ -526,7 +531,9 @@ impl Segment {
         if let Some(block) = cache.get((self.row.id, blocks[0].offset)) {
             return Ok(vec![block]);
         }
-        let (start, mut len, mut count) = (blocks[0].offset, blocks[0].len, 1);
+        let start = blocks[0].offset;
+        let mut len = blocks[0].len;
+        let mut count = 1;
         let limit = READ.min(bytes_max as u64);
         while let Some(next) = blocks.get(count)
             && let Some(gap) =

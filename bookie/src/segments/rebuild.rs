@@ -45,7 +45,8 @@ pub(crate) fn rebuild(disk: &dyn Disk, dir: &Path) -> io::Result<Content> {
 
 /// Whether a file without a footer is an unfinished bulk file, which has a journal header and ends with a page.
 fn is_bulk_file(disk: &dyn Disk, dir: &Path, id: u64) -> bool {
-    let (Ok(file), mut header) = (disk.open(&path(dir, id), OpenMode::Read), [0; 32]) else { return false };
+    let Ok(file) = disk.open(&path(dir, id), OpenMode::Read) else { return false };
+    let mut header = [0; 32];
     file.len().is_ok_and(|len| len.is_multiple_of(ALIGN as u64))
         && file.read_exact_at(&mut header, 0).is_ok()
         && claimed_generation(&header).is_some()
@@ -61,7 +62,8 @@ fn read(disk: &dyn Disk, dir: &Path, id: u64) -> Option<(SegmentRow, Footer)> {
     let mut bytes = vec![0; usize::try_from(footer).ok()?];
     file.read_exact_at(&mut bytes, live).ok()?;
     let footer_read = Footer::decode(&bytes, id)?;
-    let (low, high) = (footer_read.runs.first()?.ledger, footer_read.runs.last()?.ledger);
+    let low = footer_read.runs.first()?.ledger;
+    let high = footer_read.runs.last()?.ledger;
     let row = SegmentRow { id, len, footer, ledgers: low..=high, live, punch_due: false, small: false };
     Some((row, footer_read))
 }

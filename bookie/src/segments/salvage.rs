@@ -40,7 +40,8 @@ impl Segment {
         let Some(bytes) = self.bytes(footer.blocks[at].offset, footer.blocks[at].len) else {
             return Vec::new();
         };
-        let (mut out, (mut place, prefix)) = (Vec::new(), footer.layout.prefixes());
+        let mut out = Vec::new();
+        let (mut place, prefix) = footer.layout.prefixes();
         for (ledger, ids) in expected(footer, at) {
             for id in ids.first.0..=ids.last.0 {
                 let Some((found, end)) = format::entry_at(&bytes, place + prefix) else { return out };
@@ -86,7 +87,8 @@ impl Segment {
     /// Returns the intact entries of a former bulk file in ascending order, up to its first corrupt batch, and
     /// whether that is all of them.
     fn salvage_batches(&self, generation: u64, body: u64) -> (Vec<(LedgerId, Entry)>, bool) {
-        let (mut entries, mut offset) = (Vec::new(), ALIGN as u64);
+        let mut entries = Vec::new();
+        let mut offset = ALIGN as u64;
         while let Some(head) = self.bytes(offset, journal::BATCH_HEADER as u64)
             && let Some((_, len)) = journal::claimed(&head, generation)
             && let Some(batch) = self.bytes(offset, len as u64)
@@ -109,7 +111,8 @@ impl Segment {
     fn first_of_block(&self, offset: u64, len: u64) -> Vec<(LedgerId, Entry)> {
         let end = self.file(false).ok().and_then(|file| file.len().ok()).unwrap_or_default();
         let bytes = self.bytes(offset, len.min(end.saturating_sub(offset))).unwrap_or_default();
-        let (mut out, mut place) = (Vec::new(), BLOCK_HEADER);
+        let mut out = Vec::new();
+        let mut place = BLOCK_HEADER;
         while let Some((Some((ledger, entry)), end)) = format::entry_at(&bytes, place) {
             if !entry.verify(ledger) {
                 break;

@@ -110,7 +110,9 @@ impl SegmentSet {
     /// Returns a ledger's readable ranges, its ranges in corrupt blocks, and whether an unreadable footer may
     /// hide more.
     pub(crate) fn ids(&self, ledger: LedgerId) -> (Vec<IdRange>, Vec<IdRange>, bool) {
-        let (mut sound, mut doubtful, mut damaged) = (Vec::new(), Vec::new(), false);
+        let mut sound = Vec::new();
+        let mut doubtful = Vec::new();
+        let mut damaged = false;
         for segment in self.all.iter().filter(|s| s.may_have(ledger)) {
             let Ok(footer) = segment.footer() else {
                 damaged = true;

@@ -52,7 +52,8 @@ impl<'a> Writer<'a> {
     /// Appends entries with ascending ids. `ledger` must not be lower than in the previous call.
     pub(crate) fn push(&mut self, ledger: LedgerId, entries: &[Entry]) -> io::Result<()> {
         for chunk in entries.chunk_by(|a, b| a.id.0 + 1 == b.id.0) {
-            let (first, count) = (chunk[0].id.0, chunk.len() as u64);
+            let first = chunk[0].id.0;
+            let count = chunk.len() as u64;
             match self.footer.runs.last_mut() {
                 Some(run) if run.ledger == ledger && run.first + run.count == first => run.count += count,
                 _ => self.footer.runs.push(Run { ledger, first, count }),
@@ -112,7 +113,8 @@ impl<'a> Writer<'a> {
                 return Err(error);
             }
         }
-        let (footer, small) = (footer.len() as u64, self.small);
+        let footer = footer.len() as u64;
+        let small = self.small;
         Ok(Some(SegmentRow { id: self.id, len, footer, ledgers, live, punch_due: false, small }))
     }
 }

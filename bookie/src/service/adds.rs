@@ -67,7 +67,8 @@ pub(super) async fn open<S: Backend>(
 /// Reserves a new add stream's limit on unanswered bytes (its credit). It gets an eighth of the remaining
 /// memory budget, so that streams opened later also get a share.
 fn share(shared: &Shared<impl Backend>) -> Result<Permit, Status> {
-    let (config, adds) = (&shared.config, &shared.adds);
+    let config = &shared.config;
+    let adds = &shared.adds;
     let least = SHARE_MIN.min(config.add_stream_bytes);
     let left = config.add_bytes.saturating_sub(adds.used());
     let share = adds.try_take((left / 8).clamp(least, config.add_stream_bytes));

@@ -37,7 +37,8 @@ impl<S: Backend> Shared<S> {
     /// Validates the client's first message (hello) and returns the bookie's reply (welcome).
     pub(super) fn welcome(&self, hello: &wire::Hello, credit_bytes: u64) -> Result<wire::Welcome, Status> {
         if !(hello.protocol_min..=hello.protocol_max).contains(&PROTOCOL) {
-            let (low, high) = (hello.protocol_min, hello.protocol_max);
+            let low = hello.protocol_min;
+            let high = hello.protocol_max;
             let what = format!("protocol version mismatch: bookie {PROTOCOL}, caller {low} to {high}");
             return Err(refused(Code::WRONG_PROTOCOL, &what));
         }

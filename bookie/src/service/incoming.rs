@@ -212,8 +212,10 @@ mod tests {
             sizes in prop::collection::vec(1..60_000_usize, 1..6), cuts in prop::collection::vec(1..70_000_usize, 1..20),
         ) {
             let sent: Vec<Packed> = sizes.iter().map(|size| packed(*size)).collect();
-            let (mut bytes, mut cuts) = (Bytes::from(framed(&sent)), cuts.into_iter().cycle());
-            let (mut pieces, mut got) = (Pieces::default(), Vec::new());
+            let mut bytes = Bytes::from(framed(&sent));
+            let mut cuts = cuts.into_iter().cycle();
+            let mut pieces = Pieces::default();
+            let mut got = Vec::new();
             while !bytes.is_empty() {
                 pieces.push(bytes.split_to(cuts.next().unwrap().min(bytes.len())));
                 while let Some(message) = pieces.message::<Packed>(1 << 20).unwrap() {

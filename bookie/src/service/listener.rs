@@ -57,7 +57,8 @@ impl Listener {
 
     /// Returns a plain connection at once, or starts a TLS handshake.
     fn admit(&mut self, socket: TcpStream) -> Option<Link> {
-        let (peer, log) = (socket.peer_addr().ok()?.to_string(), self.log.clone());
+        let peer = socket.peer_addr().ok()?.to_string();
+        let log = self.log.clone();
         let Some(acceptor) = self.acceptor.clone() else { return Some(Link::plain(socket, peer, log)) };
         self.oldest_first.retain(|handshake| !handshake.is_finished());
         if self.oldest_first.len() >= HANDSHAKES_MAX {

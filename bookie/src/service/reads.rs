@@ -109,7 +109,9 @@ async fn one<S: Backend>(shared: &Shared<S>, class: ReadClass, budget: &Budget, 
     let most = shared.config.read_bytes_max;
     let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX).min(most);
     let permit = budget.take((bytes_max as u64).max(COST_MIN)).await;
-    let (ledger, first, last) = (LedgerId(read.ledger), EntryId(read.first), EntryId(read.last));
+    let ledger = LedgerId(read.ledger);
+    let first = EntryId(read.first);
+    let last = EntryId(read.last);
     let answer = if Incarnation(read.incarnation) == shared.me.incarnation {
         shared.bookie.read(Read { ledger, first, last, bytes_max, class }).await
     } else {

@@ -215,9 +215,11 @@ impl Shard {
         let id = add.ledger;
         let _checked_before = self.raise(id, add.term, now);
         let row = &mut self.ledgers.entry(id).or_default().row;
-        let (lac, lafr) = (row.lac.max(add.lac), row.lafr.max(add.lafr));
+        let lac = row.lac.max(add.lac);
+        let lafr = row.lafr.max(add.lafr);
         let hint = (lac, lafr) != (row.lac, row.lafr);
-        (row.lac, row.lafr) = (lac, lafr);
+        row.lac = lac;
+        row.lafr = lafr;
         let attributes = add.attributes.clone().filter(|_| row.attributes.is_none());
         if let Some(attributes) = attributes {
             row.attributes = Some(attributes.clone());
@@ -285,7 +287,8 @@ impl Shard {
             Record::Hint { ledger, lac, lafr } => {
                 self.touch(ledger, now);
                 let row = &mut self.ledgers.entry(ledger).or_default().row;
-                (row.lac, row.lafr) = (row.lac.max(lac), row.lafr.max(lafr));
+                row.lac = row.lac.max(lac);
+                row.lafr = row.lafr.max(lafr);
             }
             Record::Delete { ledger } => self.apply_delete(ledger, now),
             Record::Seal { ledger, last } => self.apply_seal(ledger, last, now),

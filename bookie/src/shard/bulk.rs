@@ -57,7 +57,8 @@ impl BulkFiles {
 
     /// Ends the current file at the start of a flush, and returns all files that the flush must deal with.
     pub(super) fn end(&mut self) -> Vec<EndedFile> {
-        (self.demand, self.is_refused) = ([0, self.demand[0]], false);
+        self.demand = [0, self.demand[0]];
+        self.is_refused = false;
         self.ended.extend(
             self.current.take().map(|written| EndedFile { id: written.0.id, written: Some(written) }),
         );

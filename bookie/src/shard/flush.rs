@@ -227,7 +227,9 @@ impl Shard {
         if !ledger.visible(read.first) {
             return absent();
         }
-        let (mut out, mut bytes, mut id) = (Vec::new(), 0, read.first);
+        let mut out = Vec::new();
+        let mut bytes = 0;
+        let mut id = read.first;
         while let Some(entry) = ledger.get(id).filter(|_| id <= read.last && ledger.visible(id)) {
             bytes += entry.payload.len();
             if bytes > read.bytes_max && !out.is_empty() {

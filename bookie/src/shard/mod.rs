@@ -360,7 +360,8 @@ impl Shard {
         if self.pending.is_empty() || matches!(self.status, Status::Failed | Status::DataLoss) {
             return None;
         }
-        let (batch_max, first) = (self.config.batch_bytes_max(), self.pending[0].len());
+        let batch_max = self.config.batch_bytes_max();
+        let first = self.pending[0].len();
         let is_bulk = self.last_large > self.batched
             && self.pending_bytes >= self.config.large_add_bytes / 2
             && batch_len(self.pending_bytes.min(batch_max).max(first)) <= self.bulk.space();
@@ -393,7 +394,8 @@ impl Shard {
 
     /// Takes the first pending record, and further ones up to a batch of `limit` bytes. Returns their length too.
     fn take_records(&mut self, limit: usize, is_bulk: bool) -> (Vec<Record>, usize) {
-        let (mut records, mut len) = (Vec::with_capacity(self.pending.len()), 0);
+        let mut records = Vec::with_capacity(self.pending.len());
+        let mut len = 0;
         while let Some(record) = self.pending.front() {
             let padding = is_bulk.then(|| record.padding(len)).flatten();
             let padded = padding.as_ref().map_or(0, Record::len) + record.len();

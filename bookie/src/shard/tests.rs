@@ -180,7 +180,8 @@ fn a_full_cache_makes_adds_wait_for_a_flush() {
 fn journal_padding_triggers_a_flush() {
     let mut story = Story::new();
     let mut config = (*story.shard.config).clone();
-    (config.journal_file_size, config.write_cache) = (40 << 10, 1 << 20);
+    config.journal_file_size = 40 << 10;
+    config.write_cache = 1 << 20;
     story.shard.config = Arc::new(config);
     // Each of these tiny entries takes a whole journal page, most of it padding. Startup has already written
     // one page.

@@ -139,7 +139,8 @@ pub(crate) fn view(
 ) -> Result<LossView, OpenError> {
     let (stores, mut lost) = open_for(Purpose::View, config, disk, clock)?;
     let all = stores.iter().map(Store::readable_bytes).sum();
-    let (mut done, mut damage) = (0, Vec::new());
+    let mut done = 0;
+    let mut damage = Vec::new();
     for (shard, store) in stores.iter().enumerate() {
         damage.extend(store.find_damage(shard, &mut |bytes| {
             done += bytes;

@@ -51,8 +51,8 @@ impl Store {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.raise_format()?;
-        let (id, generation) =
-            (self.segment_ids.take(), self.next_generation.fetch_add(1, Ordering::Relaxed));
+        let id = self.segment_ids.take();
+        let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
         let header = (journal::owner(&self.place, self.id), generation);
         let file = BulkFile::create(&*self.disk, (&self.segment_path(id), id), header, capacity)
             .inspect_err(|error| self.discard_after(error, id))?;
@@ -71,7 +71,8 @@ impl Store {
     fn raise_format(&self) -> io::Result<()> {
         // All shards share one `FORMAT`.
         static REPLACING: Mutex<()> = Mutex::new(());
-        let (_exclusive, dir) = (REPLACING.lock(), &self.config.data_dir);
+        let _exclusive = REPLACING.lock();
+        let dir = &self.config.data_dir;
         let format =
             read_file(&*self.disk, &dir.join("FORMAT"))?.and_then(|bytes| Format::decode(&bytes).ok());
         let format = format.ok_or_else(|| io::Error::other("the file FORMAT is missing or corrupt"))?;

@@ -131,7 +131,8 @@ impl Store {
         damages: &[&Corruption],
         id: u64,
     ) -> io::Result<Vec<segments::SegmentRow>> {
-        let (disk, dir) = (&*self.disk, self.segment_dir.as_path());
+        let disk = &*self.disk;
+        let dir = self.segment_dir.as_path();
         let mut out = Writer::new(disk, dir, &self.config, id, true, crate::segments::FULL_SPEED);
         let mut push = |entries: Vec<(LedgerId, Entry)>| -> io::Result<()> {
             for run in entries.chunk_by(|a, b| a.0 == b.0) {
@@ -196,7 +197,8 @@ fn scan_segment(
             kept.extend(ids_of(&entries));
             Ok(())
         });
-        let (low, high) = (*segment.row.ledgers.start(), *segment.row.ledgers.end());
+        let low = *segment.row.ledgers.start();
+        let high = *segment.row.ledgers.end();
         let entries = count(&kept);
         let place = match segment.file_problem() {
             Some(FileProblem::Length(len)) => format!("has {len} bytes instead of {}", segment.row.len),

@@ -50,7 +50,8 @@ impl Store {
     pub(super) fn start_deletion(&self, ids: &[u64], segments: &[Arc<Segment>]) -> io::Result<()> {
         let short = self.is_low_on_space();
         for id in ids {
-            let (path, gone) = (self.segment_path(*id), segments::deleted_path(&self.segment_dir, *id));
+            let path = self.segment_path(*id);
+            let gone = segments::deleted_path(&self.segment_dir, *id);
             let read = segments.iter().find(|segment| segment.row.id == *id);
             let drop_now = || {
                 read.into_iter().for_each(|segment| segment.keep_open());
@@ -99,7 +100,8 @@ impl Store {
         step: u64,
         short: bool,
     ) -> io::Result<()> {
-        let (mut left, mut at) = (most, 0);
+        let mut left = most;
+        let mut at = 0;
         while let Some(file) = files.get_mut(at) {
             if !short && (left == 0 || file.is_read()) {
                 at += 1;

@@ -47,7 +47,8 @@ impl Store {
             return Ok(());
         }
         let touched = |s: &&Arc<Segment>| fresh.iter().any(|l| s.may_have(*l));
-        let (mut change, mut transient) = (Change::default(), false);
+        let mut change = Change::default();
+        let mut transient = false;
         for segment in set.all.iter().filter(touched) {
             let footer = match segment.footer() {
                 Ok(footer) => footer,

@@ -114,7 +114,8 @@ pub(super) fn manifest(place: &ShardPaths, what: &str) -> Lost {
 /// Finds segments that are missing, cannot be opened or have the wrong length.
 pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
     let lost = |segment: &Arc<Segment>| {
-        let (low, high) = (segment.row.ledgers.start(), segment.row.ledgers.end());
+        let low = segment.row.ledgers.start();
+        let high = segment.row.ledgers.end();
         let held = format!("it held entries of ledgers {low} to {high}");
         let what = match segment.file_problem()? {
             FileProblem::Missing => format!("is missing: {held}"),

@@ -164,7 +164,8 @@ impl Store {
         let gone = self.gone(&ledgers);
         ledgers.retain(|ledger| !gone.contains(ledger));
         let mut inputs = Inputs::new(inputs, footers, &gone);
-        let (disk, dir) = (&*self.disk, self.segment_dir.as_path());
+        let disk = &*self.disk;
+        let dir = self.segment_dir.as_path();
         let mut long = Writer::new(disk, dir, &self.config, id, false, pause);
         let mut short = Writer::new(disk, dir, &self.config, id + 1, true, pause);
         let mut goes_on = None;

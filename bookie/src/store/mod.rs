@@ -225,7 +225,8 @@ impl Store {
 
     /// Installs the segments of a committed flush, and starts deleting the bulk files that it did not keep.
     fn end_flush(&self, plan: &FlushPlan, rows: Vec<SegmentRow>) -> (Flushed, Vec<Answer>) {
-        let (spent, segments) = (plan.spent_bulk_files(&rows), self.open_segments(rows));
+        let spent = plan.spent_bulk_files(&rows);
+        let segments = self.open_segments(rows);
         {
             let mut shard = self.shard.lock();
             let mut set = (*shard.segments).clone();
@@ -291,14 +292,16 @@ impl Store {
     /// reopened, which also shows whether the transaction was committed. If not, the ballast (reserved disk
     /// space) is released and the transaction is retried.
     fn transact(&self, body: impl Fn(&Manifest) -> io::Result<()>) -> io::Result<()> {
-        let (mut slot, mut room) = (self.manifest.lock(), false);
+        let mut slot = self.manifest.lock();
+        let mut room = false;
         loop {
             let manifest = slot.as_ref().ok_or_else(|| io::Error::other("the manifest is not open"))?;
             let error = match body(manifest) {
                 Err(error) if is_full(&error) => error,
                 other => return other,
             };
-            let (history, before) = (manifest.history(), room);
+            let history = manifest.history();
+            let before = room;
             *slot = None;
             let path = self.place.data_dir.join("manifest.redb");
             let reopen = || Manifest::reopen(&*self.disk, &path, &history);
@@ -336,7 +339,9 @@ impl Store {
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn adopt_mark(&self) {
         let shard = self.shard.lock();
-        let (mark, durable, dead_below) = (shard.resume_at() - 1, shard.durable(), shard.dead_below_durable);
+        let mark = shard.resume_at() - 1;
+        let durable = shard.durable();
+        let dead_below = shard.dead_below_durable;
         drop(shard);
         let plan = FlushPlan { mark, durable, dead_below, ..FlushPlan::default() };
         let ids = self.segment_ids.at_rest();

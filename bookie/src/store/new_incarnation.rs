@@ -54,7 +54,8 @@ pub(super) fn rename(stores: &[Store], rng: &mut Rng) -> io::Result<Incarnation>
     }
     let boot = stores.iter().map(Store::boot).max().unwrap_or(1);
     for store in stores {
-        let (id, shard) = (store.id, store.place.shard);
+        let id = store.id;
+        let shard = store.place.shard;
         let identity = Identity { store: id, incarnation, boot, data_loss: false, journaled: false, shard };
         write_identity(&*store.disk, &store.place, &identity)?;
     }
@@ -64,7 +65,10 @@ pub(super) fn rename(stores: &[Store], rng: &mut Rng) -> io::Result<Incarnation>
 impl Store {
     /// Persists the data-loss flag for a shard that opened as healthy.
     pub(crate) fn remember_data_loss(&self) -> io::Result<()> {
-        let (store, incarnation, boot, shard) = (self.id, self.incarnation, self.boot, self.place.shard);
+        let store = self.id;
+        let incarnation = self.incarnation;
+        let boot = self.boot;
+        let shard = self.place.shard;
         let identity = Identity { store, incarnation, boot, data_loss: true, journaled: true, shard };
         write_identity(&*self.disk, &self.place, &identity)
     }

@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn an_unfinished_segment_stays_uncommitted_after_later_commits() {
         let ids = SegmentIds::new(5);
-        let (merge, flush) = (ids.take(), ids.take());
+        let merge = ids.take();
+        let flush = ids.take();
         assert_eq!((merge, flush), (5, 7));
         assert_eq!(ids.with(flush), SegmentNumbers { next: 9, uncommitted: merge });
         ids.done(flush);

@@ -24,7 +24,8 @@ fn add(steps: &mut Steps, ids: std::ops::Range<u64>) {
 /// The first entry that is not read back as it was written.
 fn lost(steps: &Steps, ids: std::ops::Range<u64>) -> Option<u64> {
     ids.into_iter().find(|id| {
-        let (ledger, first) = (LedgerId(4), EntryId(*id));
+        let ledger = LedgerId(4);
+        let first = EntryId(*id);
         let answer = steps.read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail });
         !matches!(answer, ReadAnswer::Found(found) if found[..] == [test_values::entry(4, *id, vec![*id as u8; 4000])])
     })

@@ -49,7 +49,8 @@ async fn client_over(
     let keys = Keys::new(CLUSTER);
     let registry = Registry::start(metadata.clone(), keys.clone(), &tasks).await.unwrap();
     let rpc = GrpcBookies::new(grpc::Config::new(CLUSTER, "tests"), way(registry.resolve()), tasks.clone());
-    let (health, rng) = (rpc.health().clone(), Rng::seeded(1));
+    let health = rpc.health().clone();
+    let rng = Rng::seeded(1);
     let placement = Arc::new(ZonePlacement::new(registry.clone(), Some(health), 3, rng));
     let ledgers = LedgerClient::new(LedgerClientDeps {
         rpc: Arc::new(rpc),
@@ -115,7 +116,8 @@ impl Open {
 
     async fn until(&mut self, met: impl Fn(&Progress, &LedgerView) -> bool) -> Progress {
         loop {
-            let (progress, view) = (self.writer.progress(), self.writer.view());
+            let progress = self.writer.progress();
+            let view = self.writer.view();
             assert_eq!(progress.failed, None);
             if met(&progress, &view) {
                 return progress;
@@ -130,7 +132,8 @@ impl Open {
 async fn read_all(client: &Client, view: &LedgerView, count: u64) {
     let mut next = 0;
     while next < count {
-        let (first, last) = (EntryId(next), EntryId(count - 1));
+        let first = EntryId(next);
+        let last = EntryId(count - 1);
         let run = client.ledgers.read(view, first, last, 1 << 20, ReadClass::CatchUp).await.unwrap();
         for found in run {
             assert!(found.id == EntryId(next) && *found.payload == payload(next), "entry {next}");
@@ -147,7 +150,8 @@ fn holders(view: &LedgerView) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_bookie_is_replaced_and_recovery_finds_all_entries() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let start = |name: &'static str| Node::start(config(name, dir.path()), parts(&metadata));
     let b1 = start("b1").await.unwrap();
     let b2 = start("b2").await.unwrap();
@@ -180,7 +184,8 @@ async fn dead_bookie_is_replaced_and_recovery_finds_all_entries() {
     open.until(|p, _| p.drained()).await;
 
     // The writer stops without closing the ledger. A new client recovers and reads it.
-    let (ledger, sent) = (open.writer.ledger(), open.sent);
+    let ledger = open.writer.ledger();
+    let sent = open.sent;
     writing.tasks.stop();
     let fresh = client(&metadata).await;
     let recovered = recover(&fresh, ledger).await;
@@ -201,7 +206,8 @@ async fn dead_bookie_is_replaced_and_recovery_finds_all_entries() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_append_may_exceed_the_grpc_message_limit() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let mut nodes = Vec::new();
     for name in ["b1", "b2", "b3"] {
         nodes.push(Node::start(config(name, dir.path()), parts(&metadata)).await.unwrap());
@@ -213,7 +219,8 @@ async fn one_append_may_exceed_the_grpc_message_limit() {
         .await
         .unwrap();
     let mut open = Open::create(&writing, &metadata).await;
-    let (large, count) = (Bytes::from(vec![7; 300_000]), 40);
+    let large = Bytes::from(vec![7; 300_000]);
+    let count = 40;
     let header = entry(0).header;
     let entries = (0..count).map(|_| NewEntry { header, payload: large.clone().into() }).collect();
     assert_eq!(open.writer.append(entries), Ok(EntryId(0)));
@@ -245,7 +252,8 @@ fn told_who_is_slow(log: &Log) {
     let [line] = &lines[..] else { panic!("one verdict, one line: {lines:?}") };
     assert!(line.contains("WARN") && line.contains("bookie=b1"), "{line}");
     let of = |field| number(line, field).unwrap_or_else(|| panic!("no {field}: {line}"));
-    let (latency, limit) = (of("latency_us"), of("limit_us"));
+    let latency = of("latency_us");
+    let limit = of("limit_us");
     assert!((50_000..3_000_000).contains(&latency) && (5000..latency).contains(&limit), "{line}");
     assert_eq!(of("avoided_s"), 60, "{line}");
     assert!(line.contains("Check its disk, load and network"), "{line}");
@@ -253,7 +261,9 @@ fn told_who_is_slow(log: &Log) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_bookie_is_replaced_once_a_spare_exists() {
-    let (log, dir, metadata) = (Log::kept(), tempfile::tempdir().unwrap(), metadata());
+    let log = Log::kept();
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let start = |name: &'static str| Node::start(config(name, dir.path()), parts(&metadata));
     let nodes = [start("b1").await.unwrap(), start("b2").await.unwrap(), start("b3").await.unwrap()];
     let direct = client(&metadata).await;
@@ -320,9 +330,12 @@ async fn recover(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_bookie_is_readmitted_at_its_new_address() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let start = |name: &'static str| Node::start(config(name, dir.path()), parts(&metadata));
-    let (b1, b2, b3) = (start("b1").await.unwrap(), start("b2").await.unwrap(), start("b3").await.unwrap());
+    let b1 = start("b1").await.unwrap();
+    let b2 = start("b2").await.unwrap();
+    let b3 = start("b3").await.unwrap();
     let client = client(&metadata).await;
     let mut open = Open::create(&client, &metadata).await;
     open.append(100);

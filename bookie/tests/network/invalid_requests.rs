@@ -136,10 +136,13 @@ async fn protocol_violation_closes_only_the_offending_stream() {
 async fn later_streams_get_smaller_credits_and_none_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start_with(dir.path(), |c| {
-        (c.add_bytes, c.add_stream_bytes, c.streams) = (40 << 20, 4 << 20, 60);
+        c.add_bytes = 40 << 20;
+        c.add_stream_bytes = 4 << 20;
+        c.streams = 60;
     })
     .await;
-    let (mut open_ones, mut credits) = (Vec::new(), Vec::new());
+    let mut open_ones = Vec::new();
+    let mut credits = Vec::new();
     for _ in 0..60 {
         let messages = futures::stream::iter([first(hello())]).chain(futures::stream::pending());
         let mut answers = raw(&server).await.add_stream(messages).await.unwrap().into_inner();

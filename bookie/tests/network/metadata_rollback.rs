@@ -57,9 +57,11 @@ async fn waits(metadata: &MemoryStore) -> Vec<Waiting> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_serves_only_after_a_rollback_is_accepted() {
-    let (dir, first) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let first = metadata();
     writes(dir.path(), &first, 7).await;
-    let (copy, keys) = (copy_of(&first).await, Keys::new(CLUSTER));
+    let copy = copy_of(&first).await;
+    let keys = Keys::new(CLUSTER);
     writes(dir.path(), &first, 8).await;
     let older = put_back(&copy).await;
     let mut starting = std::pin::pin!(once(dir.path(), &older));
@@ -87,7 +89,9 @@ async fn node_serves_only_after_a_rollback_is_accepted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unleased_ledger_id_reveals_a_rollback() {
-    let (dir, metadata, keys) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER));
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
+    let keys = Keys::new(CLUSTER);
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     write(&node, 7000).await;
     node.stop().await;
@@ -104,7 +108,9 @@ async fn unleased_ledger_id_reveals_a_rollback() {
 /// Tokio's clock is paused, so sleeps return immediately.
 #[tokio::test(start_paused = true)]
 async fn rollback_stops_a_running_node() {
-    let (dir, metadata, keys) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER));
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
+    let keys = Keys::new(CLUSTER);
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     write(&node, 7).await;
     // Wait until the bookie has written the counter with which it detects a metadata rollback.

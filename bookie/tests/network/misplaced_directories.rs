@@ -38,7 +38,8 @@ async fn twins(metadata: &Arc<MemoryStore>) -> [tempfile::TempDir; 2] {
 }
 
 async fn asked_for_nothing(node: &Node) -> ReadAnswer {
-    let (ledger, first) = (LedgerId(9), EntryId(0));
+    let ledger = LedgerId(9);
+    let first = EntryId(0);
     node.bookie().read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail }).await
 }
 
@@ -63,7 +64,9 @@ async fn store_of_another_cluster_with_the_same_name_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(clippy::disallowed_methods)] // edits the real file directly
 async fn missing_cluster_id_is_restored_from_store_or_metadata() {
-    let (dir, metadata, key) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER).cluster_id());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
+    let key = Keys::new(CLUSTER).cluster_id();
     let file = dir.path().join("b1/CLUSTER");
     let both = async || {
         start(dir.path(), &metadata).await.unwrap().stop().await;
@@ -127,11 +130,12 @@ impl MetadataStore for Outage {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_prolonged_by_a_metadata_outage_is_not_a_duplicate_node() {
-    let (dir, inner) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let inner = metadata();
     start(dir.path(), &inner).await.unwrap().stop().await;
     let somebody = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (incarnation, address) =
-        (record(&inner, "b1").await.incarnation, somebody.local_addr().unwrap().to_string());
+    let incarnation = record(&inner, "b1").await.incarnation;
+    let address = somebody.local_addr().unwrap().to_string();
     let dead = Op::put(
         Keys::new(CLUSTER).live_bookie(&id("b1")),
         LiveRecord { incarnation, address, process: 1 }.encode(),
@@ -144,7 +148,8 @@ async fn lease_prolonged_by_a_metadata_outage_is_not_a_duplicate_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreadable_liveness_key_blocks_the_name() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let newer = Op::put(Keys::new(CLUSTER).live_bookie(&id("b1")), "of a newer version");
     metadata.txn(Txn { compares: vec![], ops: vec![newer] }).await.unwrap();
     assert!(matches!(start(dir.path(), &metadata).await, Err(NodeError::NameTaken(_))));
@@ -152,7 +157,8 @@ async fn unreadable_liveness_key_blocks_the_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_stops_when_another_store_takes_its_name() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let node = start(dir.path(), &metadata).await.unwrap();
     change(&metadata, "b1", |record| record.incarnation.0 ^= 1).await;
     let ended = timeout(PATIENCE, node.failure()).await.unwrap();
@@ -192,7 +198,9 @@ async fn duplicate_node_puts_both_stores_in_data_loss() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_restarts_in_data_loss_when_its_record_says_so() {
-    let (dir, metadata, shutdown) = (tempfile::tempdir().unwrap(), metadata(), CancellationToken::new());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
+    let shutdown = CancellationToken::new();
     let (tell, mut told) = tokio::sync::mpsc::channel(4);
     let ready = |node: &Node| tell.try_send(node.state()).unwrap();
     let story = async {

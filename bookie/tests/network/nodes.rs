@@ -61,7 +61,9 @@ pub(crate) async fn change(metadata: &MemoryStore, name: &str, change: impl FnOn
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_registers_renews_its_lease_and_deregisters() {
-    let (dir, metadata, tasks) = (tempfile::tempdir().unwrap(), metadata(), TaskGroup::new());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
+    let tasks = TaskGroup::new();
     let registry = Registry::start(metadata.clone(), Keys::new(CLUSTER), &tasks).await.unwrap();
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     let address = node.address().to_string();
@@ -89,7 +91,8 @@ async fn node_registers_renews_its_lease_and_deregisters() {
 /// A bookie's metadata record must say how full its disk is, because ledger placement reads it there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bookie_record_reports_disk_space() {
-    let (metadata, tasks) = (metadata(), TaskGroup::new());
+    let metadata = metadata();
+    let tasks = TaskGroup::new();
     let registry = Registry::start(metadata.clone(), Keys::new(CLUSTER), &tasks).await.unwrap();
     let disk = SimDisk::new();
     let parts = NodeDeps { disk: Arc::new(disk.clone()), ..parts(&metadata) };
@@ -120,10 +123,12 @@ async fn bookie_record_reports_disk_space() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolled_back_volume_never_answers_not_found() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap().stop().await;
     change(&metadata, "b1", |record| record.boot = 9).await;
-    let (ledger, first) = (LedgerId(1), EntryId(0));
+    let ledger = LedgerId(1);
+    let first = EntryId(0);
     let read = Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail };
     for boot in [9, 9] {
         let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
@@ -142,7 +147,9 @@ async fn rolled_back_volume_never_answers_not_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn name_in_use_and_retired_store_are_refused() {
-    let (dir, other, metadata) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     let taken = Node::start(config("b1", other.path()), parts(&metadata)).await.err().unwrap();
     assert_eq!(taken.code(), Code::BOOKIE_NAME_TAKEN, "{taken}");
@@ -161,7 +168,8 @@ type Served = (Incarnation, NodeState, Bookie);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_store_restarts_under_a_new_incarnation() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let kept = entry(7, 0, 100);
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     let old = node.bookie().incarnation();
@@ -176,7 +184,9 @@ async fn released_store_restarts_under_a_new_incarnation() {
     RealDisk.remove(&dir.path().join("b1/manifest.redb")).unwrap();
     let (tell, mut told) = tokio::sync::mpsc::channel::<Served>(4);
     let shutdown = CancellationToken::new();
-    let (config, parts, stop) = (config("b1", dir.path()), parts(&metadata), shutdown.clone());
+    let config = config("b1", dir.path());
+    let parts = parts(&metadata);
+    let stop = shutdown.clone();
     let ready = |node: &Node| {
         let served = (node.bookie().incarnation(), node.state(), node.bookie().clone());
         tell.try_send(served).unwrap();
@@ -191,7 +201,8 @@ async fn released_store_restarts_under_a_new_incarnation() {
         let again = tokio::time::timeout(Duration::from_secs(30), told.recv()).await.unwrap();
         let (incarnation, state, bookie) = again.unwrap();
         assert!(incarnation != old && state == NodeState::ReadWrite);
-        let (ledger, first) = (LedgerId(7), EntryId(0));
+        let ledger = LedgerId(7);
+        let first = EntryId(0);
         let read = Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail };
         assert_eq!(
             bookie.read(read).await,
@@ -220,7 +231,8 @@ async fn flushed(node: &Node, ledger: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_segment_is_reported_at_start_until_its_file_returns() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     flushed(&node, 7).await;
     node.stop().await;
@@ -228,7 +240,8 @@ async fn missing_segment_is_reported_at_start_until_its_file_returns() {
     let name = RealDisk.list(&segments).unwrap().remove(0);
     let aside = dir.path().join("aside");
     RealDisk.rename(&segments.join(&name), &aside).unwrap();
-    let (ledger, first) = (LedgerId(7), EntryId(0));
+    let ledger = LedgerId(7);
+    let first = EntryId(0);
     let read = Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail };
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     assert_eq!(node.state(), NodeState::ReadWrite, "the others of its ledgers are sound");
@@ -246,7 +259,8 @@ async fn missing_segment_is_reported_at_start_until_its_file_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn swapped_directories_are_refused_and_nothing_is_registered() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let swap = || {
         let at = |name: &str| dir.path().join(name);
         for (from, to) in [("b1", "aside"), ("b2", "b1"), ("aside", "b2")] {
@@ -279,7 +293,8 @@ async fn swapped_directories_are_refused_and_nothing_is_registered() {
 
 #[tokio::test]
 async fn start_under_another_name_and_journal_does_not_harm_the_store() {
-    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
     let start = |name: &str| {
         let mut config = config(name, dir.path());
         config.store.data_dir = dir.path().join("data");

@@ -40,7 +40,8 @@ impl Server {
         let config = Config::new(id("b1"), dir.join("bookie"), CLUSTER);
         let mut settings = service::Config::new(&config);
         change(&mut settings);
-        let (service, storage) = (TaskGroup::new(), TaskGroup::new());
+        let service = TaskGroup::new();
+        let storage = TaskGroup::new();
         let bookie = Bookie::open(config, RealDisk::shared(), SystemClock::shared(), &storage).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -84,7 +85,8 @@ pub(crate) fn send(
     entries: Vec<Entry>,
 ) -> oneshot::Receiver<Result<(), AddError>> {
     let (tell, told) = oneshot::channel();
-    let (ledger, term) = (LedgerId(ledger), Term(1));
+    let ledger = LedgerId(ledger);
+    let term = Term(1);
     let add = Add { ledger, term, lac: None, lafr: None, attributes: None, entries };
     // The callback is a `FnOnce`, so an add cannot complete twice.
     rpc.add(to, add, Box::new(move |result| drop(tell.send(result))));
@@ -126,9 +128,10 @@ impl Proxy {
                 let Ok(far) = TcpStream::connect(target).await else { continue };
                 let (near_read, near_write) = near.into_split();
                 let (far_read, far_write) = far.into_split();
-                let (up, down) =
-                    (copy(near_read, far_write, modes.clone()), copy(far_read, near_write, modes.clone()));
-                let (stop, mut cut) = (group.token(), cut.clone());
+                let up = copy(near_read, far_write, modes.clone());
+                let down = copy(far_read, near_write, modes.clone());
+                let stop = group.token();
+                let mut cut = cut.clone();
                 cut.mark_unchanged();
                 group.spawn("proxied", OnFailure::Log, async move {
                     tokio::select! {

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 fn read_of(ledger: u64, first: u64, last: u64) -> Read {
-    let (ledger, first, last) = (LedgerId(ledger), EntryId(first), EntryId(last));
+    let ledger = LedgerId(ledger);
+    let first = EntryId(first);
+    let last = EntryId(last);
     Read { ledger, first, last, bytes_max: 1 << 20, class: ReadClass::CatchUp }
 }
 
@@ -72,7 +74,8 @@ async fn cut_connection_completes_every_add_once_and_reconnects() {
     let proxy = Proxy::start(server.address).await;
     let tasks = TaskGroup::new();
     let rpc = client(proxy.address, &tasks);
-    let (mut durable, mut unknown) = (Vec::new(), 0);
+    let mut durable = Vec::new();
+    let mut unknown = 0;
     for round in 0..20_u64 {
         let ids = round * 200..(round + 1) * 200;
         let told: Vec<_> =
@@ -116,7 +119,9 @@ async fn hung_bookie_yields_unknown_at_the_deadline() {
     let tasks = TaskGroup::new();
     let short = Duration::from_millis(200);
     let rpc = client_with(proxy.address, &tasks, |config| {
-        (config.add_deadline, config.read_deadline, config.control_deadline) = (short, short, short);
+        config.add_deadline = short;
+        config.read_deadline = short;
+        config.control_deadline = short;
     });
     let to = server.to();
     // On a busy machine, connecting and the first sync can take longer than the short deadline.

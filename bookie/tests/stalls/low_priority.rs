@@ -11,7 +11,8 @@ use geminga_common::tasks::TaskGroup;
 use std::time::Duration;
 
 async fn read(bookie: &Bookie, ledger: u64, id: u64, class: ReadClass) -> ReadAnswer {
-    let (first, last) = (EntryId(id), EntryId(id));
+    let first = EntryId(id);
+    let last = EntryId(id);
     bookie.read(Read { ledger: LedgerId(ledger), first, last, bytes_max: 1, class }).await
 }
 
@@ -32,7 +33,8 @@ async fn everything_else(bookie: &Bookie) {
 #[tokio::test]
 async fn blocked_low_priority_thread_delays_no_other_request() {
     for scrub in [false, true] {
-        let ((gate, disk), tasks) = (Gate::for_threads("far-"), TaskGroup::new());
+        let (gate, disk) = Gate::for_threads("far-");
+        let tasks = TaskGroup::new();
         let mut config = config();
         if scrub {
             config.scrub_period = Duration::from_secs(1);

@@ -41,10 +41,12 @@ struct Store {
 
 impl Store {
     fn start(gated: &'static str, flush_interval: Duration) -> Self {
-        let ((gate, disk), tasks) = (Gate::for_threads(gated), TaskGroup::new());
+        let (gate, disk) = Gate::for_threads(gated);
+        let tasks = TaskGroup::new();
         let clock = Arc::new(Counting { clock: SystemClock::new(), asked: AtomicU64::new(0) });
         let mut config = Config { flush_interval, entry_bytes_max: 4096, ..config() };
-        (config.journal_file_size_first, config.journal_file_size) = (160 << 10, 1 << 20);
+        config.journal_file_size_first = 160 << 10;
+        config.journal_file_size = 1 << 20;
         Self { bookie: Bookie::open(config, disk, clock.clone(), &tasks).unwrap(), gate, clock, tasks }
     }
 

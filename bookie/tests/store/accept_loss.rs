@@ -53,7 +53,8 @@ impl Server {
     async fn add(&self, to: &BookieRef, ledger: LedgerId, ids: std::ops::Range<u64>) -> Result<(), AddError> {
         for id in ids {
             let (tell, told) = tokio::sync::oneshot::channel();
-            let (lac, entries) = (id.checked_sub(1).map(EntryId), vec![entry(ledger, id)]);
+            let lac = id.checked_sub(1).map(EntryId);
+            let entries = vec![entry(ledger, id)];
             let add = Add { ledger, term: Term(1), lac, lafr: None, attributes: None, entries };
             self.rpc.add(to, add, Box::new(move |result| drop(tell.send(result))));
             told.await.unwrap()?;
@@ -62,7 +63,8 @@ impl Server {
     }
 
     async fn read(&self, to: &BookieRef, ledger: LedgerId, first: u64, last: u64) -> ReadAnswer {
-        let (first, last) = (EntryId(first), EntryId(last));
+        let first = EntryId(first);
+        let last = EntryId(last);
         self.rpc.read(to, Read { ledger, first, last, bytes_max: 1 << 20, class: ReadClass::Tail }).await
     }
 
@@ -219,7 +221,9 @@ async fn accepting_a_bit_flip_usually_loses_at_most_one_entry() {
     let was = stored(&sound).await;
     let stored: Vec<(LedgerId, u64)> =
         (0..30).map(|id| (LEDGER, id)).chain((0..3).map(|id| (OTHER, id))).collect();
-    let (mut whole, mut short, mut more) = (0, 0, 0);
+    let mut whole = 0;
+    let mut short = 0;
+    let mut more = 0;
     for path in segments(&sound) {
         let len = sound.files().into_iter().find(|(file, _)| *file == path).unwrap().1;
         for byte in (0..len).step_by(11) {
@@ -227,7 +231,8 @@ async fn accepting_a_bit_flip_usually_loses_at_most_one_entry() {
             disk.flip(&path, byte, (byte % 8) as u8);
             let open = || Steps::open(config(), Arc::new(disk.clone()), SystemClock::shared()).unwrap();
             let read = |steps: &Steps, (ledger, id): (LedgerId, u64)| {
-                let (first, class) = (EntryId(id), ReadClass::Tail);
+                let first = EntryId(id);
+                let class = ReadClass::Tail;
                 match steps.read(Read { ledger, first, last: first, bytes_max: 1, class }) {
                     ReadAnswer::Found(found) => {
                         assert_eq!(found[0], entry(ledger, id));
@@ -384,7 +389,8 @@ async fn boot_count_continues_from_the_known_value() {
         let server = Server::start(&disk).unwrap();
         assert_eq!(server.bookie.incarnation(), accepted.incarnation);
         assert!(server.bookie.boot() > starts, "{} starts, {starts} are known", server.bookie.boot());
-        (known, starts) = (accepted.incarnation, server.bookie.boot());
+        known = accepted.incarnation;
+        starts = server.bookie.boot();
         server.stop().await;
     }
 }

@@ -55,7 +55,8 @@ impl Node {
     }
 
     async fn read(&self, ledger: u64, first: u64, last: u64) -> ReadAnswer {
-        let (first, last) = (EntryId(first), EntryId(last));
+        let first = EntryId(first);
+        let last = EntryId(last);
         let read = Read { ledger: LedgerId(ledger), first, last, bytes_max: 1 << 20, class: ReadClass::Tail };
         self.rpc.read(&self.to, read).await
     }
@@ -150,7 +151,8 @@ async fn idle_store_writes_one_marker_and_nothing_else() {
     shows(&bookie, |_| bookie.scrub_report().is_some_and(|report| report.ended_ms > 0)).await;
     let (tell, told) = oneshot::channel();
     let entries = vec![entry(1, 0, 100)];
-    let (ledger, term) = (LedgerId(1), Term(1));
+    let ledger = LedgerId(1);
+    let term = Term(1);
     let add = Add { ledger, term, lac: None, lafr: None, attributes: None, entries };
     bookie.add(add, Box::new(move |result| tell.send(result).unwrap()));
     told.await.unwrap().unwrap();
@@ -211,15 +213,16 @@ async fn shards_share_the_work_and_remember_their_layout() {
 async fn the_format_stays_readable_for_the_previous_release_below_the_cluster_level() {
     for (level, version) in [(Level::QUEUES, 2), (Level::EXTENDED_STATE, 3)] {
         let dir = tempfile::tempdir().unwrap();
-        let (meta, keys) = (Arc::new(MemoryStore::new(SystemClock::shared())), Keys::new("test"));
+        let meta = Arc::new(MemoryStore::new(SystemClock::shared()));
+        let keys = Keys::new("test");
         meta.txn(Txn { compares: vec![], ops: vec![Op::put(keys.cluster_level(), level.encode())] })
             .await
             .unwrap();
         let node = Node::start(Config { write_cache: 1 << 20, ..config(dir.path()) });
         follow_level(meta, keys, &node.bookie, &node.tasks);
         let stored = || {
-            let (file, mut head) =
-                (RealDisk.open(&dir.path().join("bookie/FORMAT"), OpenMode::Read).unwrap(), [0; 9]);
+            let file = RealDisk.open(&dir.path().join("bookie/FORMAT"), OpenMode::Read).unwrap();
+            let mut head = [0; 9];
             file.read_exact_at(&mut head, 0).unwrap();
             head[8]
         };
@@ -238,7 +241,8 @@ async fn the_format_stays_readable_for_the_previous_release_below_the_cluster_le
 #[tokio::test]
 async fn ledgers_below_the_watermark_reject_adds() {
     let dir = tempfile::tempdir().unwrap();
-    let (meta, keys) = (Arc::new(MemoryStore::new(SystemClock::shared())), Keys::new("test"));
+    let meta = Arc::new(MemoryStore::new(SystemClock::shared()));
+    let keys = Keys::new("test");
     assert_eq!(watermark::run(&*meta, &keys, LedgerId(5)).await.unwrap(), Some(LedgerId(5)));
     let node = Node::start(config(dir.path()));
     follow_watermark(meta, keys, &node.bookie, &node.tasks);
@@ -308,7 +312,8 @@ async fn corruption_found_by_a_read_is_recorded_and_repaired_by_copies() {
     let open = |tasks: &TaskGroup| {
         Bookie::open(config.clone(), Arc::new(disk.clone()), SystemClock::shared(), tasks).unwrap()
     };
-    let (tasks, ledger) = (TaskGroup::new(), LedgerId(1));
+    let tasks = TaskGroup::new();
+    let ledger = LedgerId(1);
     let bookie = open(&tasks);
     let entries: Vec<Entry> = (0..20).map(|id| entry(1, id, 900)).collect();
     bookie.store_copies(ledger, entries).await.unwrap();
@@ -320,7 +325,8 @@ async fn corruption_found_by_a_read_is_recorded_and_repaired_by_copies() {
     let mut damage = bookie.damage();
     assert_eq!(*damage.borrow(), 0);
     let read = async |bookie: &Bookie, id| {
-        let (first, last) = (EntryId(id), EntryId(id));
+        let first = EntryId(id);
+        let last = EntryId(id);
         bookie.read(Read { ledger, first, last, bytes_max: 1, class: ReadClass::Tail }).await
     };
     let all = IdRange { first: EntryId(0), last: EntryId(19) };
@@ -418,7 +424,8 @@ async fn a_bad_block_is_found_by_the_scrub_and_answers_unknown() {
     let bookie = open(&tasks);
     let (tell, told) = oneshot::channel();
     let entries: Vec<Entry> = (0..20).map(|id| entry(1, id, 900)).collect();
-    let (ledger, term) = (LedgerId(1), Term(1));
+    let ledger = LedgerId(1);
+    let term = Term(1);
     let add = Add { ledger, term, lac: None, lafr: None, attributes: None, entries };
     bookie.add(add, Box::new(move |result| tell.send(result).unwrap()));
     told.await.unwrap().unwrap();
@@ -429,7 +436,8 @@ async fn a_bad_block_is_found_by_the_scrub_and_answers_unknown() {
     disk.flip(&segment.0, 5200, 2);
     shows(&bookie, |figures| figures.bad_blocks == 1).await;
     let read = async |bookie: &Bookie, id| {
-        let (first, last) = (EntryId(id), EntryId(id));
+        let first = EntryId(id);
+        let last = EntryId(id);
         bookie.read(Read { ledger, first, last, bytes_max: 1, class: ReadClass::Repair }).await
     };
     tasks.stop();
@@ -456,7 +464,8 @@ async fn a_bad_block_is_found_by_the_scrub_and_answers_unknown() {
 
 #[tokio::test]
 async fn flush_is_not_throttled_while_an_add_waits() {
-    let (tasks, dir) = (TaskGroup::new(), tempfile::tempdir().unwrap());
+    let tasks = TaskGroup::new();
+    let dir = tempfile::tempdir().unwrap();
     let config = Config { write_cache: 8 << 20, ..config(dir.path()) };
     // The clock never advances, so a throttled flush would never finish.
     let clock = Arc::new(ManualClock::default());

@@ -61,14 +61,16 @@ async fn add_of(
     attributes: Option<Arc<LedgerAttributes>>,
 ) -> Result<(), AddError> {
     let (tell, told) = tokio::sync::oneshot::channel();
-    let (entries, term) = (vec![entry(ledger, id)], Term(term));
+    let entries = vec![entry(ledger, id)];
+    let term = Term(term);
     let add = Add { ledger: LedgerId(ledger), term, lac: None, lafr: None, attributes, entries };
     bookie.add(add, Box::new(move |result| tell.send(result).unwrap()));
     told.await.unwrap()
 }
 
 async fn holds(bookie: &Bookie, ledger: u64, id: u64) -> bool {
-    let (first, last) = (EntryId(id), EntryId(id));
+    let first = EntryId(id);
+    let last = EntryId(id);
     let read = Read { ledger: LedgerId(ledger), first, last, bytes_max: 1, class: ReadClass::CatchUp };
     matches!(bookie.read(read).await, ReadAnswer::Found(found) if found[..] == [entry(ledger, id)])
 }
@@ -76,7 +78,8 @@ async fn holds(bookie: &Bookie, ledger: u64, id: u64) -> bool {
 /// Adds to two ledgers alternately until the disk is full. Returns the number of entries in each, and whether
 /// the store reported `NoNewLedgers` first.
 async fn fill(bookie: &Bookie) -> (u64, bool) {
-    let (mut id, mut seen_no_new) = (0, false);
+    let mut id = 0;
+    let mut seen_no_new = false;
     loop {
         seen_no_new |= *bookie.disk_space().borrow() == DiskSpace::NoNewLedgers;
         for ledger in [1, 2] {
@@ -163,7 +166,8 @@ impl Mounted {
     /// Mounts a small file system. Returns `None`, and prints the reason, if mounting is not possible.
     fn small() -> Option<Self> {
         let dir = tempfile::tempdir().ok()?;
-        let (image, at) = (dir.path().join("image"), dir.path().join("mount"));
+        let image = dir.path().join("image");
+        let at = dir.path().join("mount");
         let disk = RealDisk;
         let made = disk
             .open(&image, geminga_common::disk::OpenMode::CreateNew)

@@ -79,7 +79,8 @@ impl<'a> RestCall<'a> {
     }
 
     fn error(&self, topic: &TopicName, response: &Response<Bytes>) -> ApiError {
-        let (topic, reason) = (topic.clone(), forward::reason(response));
+        let topic = topic.clone();
+        let reason = forward::reason(response);
         match (response.status(), self.subscription.or(self.in_query).cloned()) {
             (StatusCode::NOT_FOUND, Some(subscription)) => {
                 ApiError::SubscriptionNotFound { topic, subscription }

@@ -35,7 +35,8 @@ impl GroupLoad {
 fn by_topic(groups: &[GroupStatus]) -> HashMap<TopicName, Activity> {
     let mut all = HashMap::<_, Activity>::new();
     for group in groups {
-        let (mut topics, mut members) = (HashSet::new(), HashSet::new());
+        let mut topics = HashSet::new();
+        let mut members = HashSet::new();
         for partition in &group.partitions {
             let whole = partition.topic.partition_index().map(|_| partition.topic.base());
             for topic in whole.into_iter().chain([partition.topic.clone()]) {

@@ -68,13 +68,15 @@ pub(crate) struct History(Arc<Mutex<State>>);
 
 /// Estimates a percentile in milliseconds, by interpolation within its bucket.
 fn percentile(buckets: &[(f64, u64)], share: f64) -> Option<f64> {
-    let (mut rank, mut lower) = (share * buckets.iter().map(|it| it.1).sum::<u64>() as f64, 0.0);
+    let mut rank = share * buckets.iter().map(|it| it.1).sum::<u64>() as f64;
+    let mut lower = 0.0;
     for &(upper, count) in buckets {
         let upper = if upper.is_finite() { upper } else { lower };
         if count > 0 && rank <= count as f64 {
             return Some(1000.0 * (lower + (upper - lower) * rank / count as f64));
         }
-        (rank, lower) = (rank - count as f64, upper);
+        rank = rank - count as f64;
+        lower = upper;
     }
     None
 }
@@ -99,7 +101,8 @@ impl History {
 
     /// Adds a sample if an interval has ended. `latency` is the histogram since the broker's start.
     pub(crate) fn advance(&self, now_ms: u64, connections: u64, latency: &[(f64, u64)]) {
-        let (state, time) = (&mut *self.0.lock(), now_ms - now_ms % INTERVAL_MS);
+        let state = &mut *self.0.lock();
+        let time = now_ms - now_ms % INTERVAL_MS;
         if now_ms / INTERVAL_MS == state.current.1 / INTERVAL_MS {
             return;
         }
@@ -136,7 +139,8 @@ mod tests {
 
     #[test]
     fn samples_hold_the_rates_of_the_last_hour() {
-        let (history, tenant) = (History::default(), TenantName::parse("own").unwrap());
+        let history = History::default();
+        let tenant = TenantName::parse("own").unwrap();
         for step in 1..=1000 {
             history.count(tenant.clone(), [50 * step, 0, 500 * step, 0]);
             history.advance(5000 * step, 3, &[(0.001, 0), (0.003, step), (f64::INFINITY, 0)]);

@@ -106,7 +106,8 @@ mod tests {
     #[test]
     fn the_json_and_the_schema_are_those_of_a_btree_map() {
         let pairs = [("b", 1), ("a", 2), ("b", 3)].map(|(key, value)| (key.to_owned(), value));
-        let (mut map, mut expected) = (JsonMap::from_iter(pairs.clone()), BTreeMap::from(pairs));
+        let mut map = JsonMap::from_iter(pairs.clone());
+        let mut expected = BTreeMap::from(pairs);
         for key in ["a", "A"] {
             *map.get_or_default(key.to_owned()) += 1;
             *expected.entry(key.to_owned()).or_default() += 1;

@@ -42,7 +42,8 @@ async fn collect(rest: &Rest) -> Page {
     }
     let mut visible: HashSet<_> = rest.namespaces.tenants().into_iter().collect();
     visible.retain(|tenant| rest.session.allows(Permission::Metrics, &Resource::Tenant(tenant.clone())));
-    let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
+    let mut page = Page::default();
+    let labels = Labels::cluster(&rest.namespaces.defaults().cluster);
     if !visible.is_empty() {
         let (mut loaded, mut unloaded) = rest.backend.0.reported_topics(None).await;
         loaded.retain(|topic| visible.contains(topic.name().tenant()));
@@ -66,7 +67,8 @@ fn render(
     unloaded: &UnloadedTopics,
     groups: &LocalGroups,
 ) -> Page {
-    let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
+    let mut page = Page::default();
+    let labels = Labels::cluster(&rest.namespaces.defaults().cluster);
     topics::add(&mut page, &labels, stats, rest.metrics_level);
     stored::add(&mut page, &labels, rest, stats, unloaded);
     stored::add_broker(&mut page, &labels, stats, unloaded);

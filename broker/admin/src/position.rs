@@ -100,7 +100,8 @@ impl PositionBody {
     fn from_fields(fields: &Map<String, Value>) -> Result<Self, RestError> {
         let field = |name: &str| fields.get(name).filter(|value| !value.is_null());
         let invalid = |name: &str, expected: &str| {
-            let (code, value) = (Code::BAD_REQUEST, &fields[name]);
+            let code = Code::BAD_REQUEST;
+            let value = &fields[name];
             RestError::bad_request(format!(
                 "{code}: the body is not a message id: {name} is {value}. Pass {expected}."
             ))

@@ -158,7 +158,8 @@ impl Request {
     /// A query parameter that is a whole number of at most `max`.
     pub(super) fn number_up_to(&self, parameter: Query, max: usize) -> Result<Option<usize>, RestError> {
         let invalid = || {
-            let (code, name) = (Code::BAD_REQUEST, parameter.name);
+            let code = Code::BAD_REQUEST;
+            let name = parameter.name;
             RestError::bad_request(format!("{code}: {name} must be a whole number from 0 to {max}"))
         };
         let parse = |text: &str| text.parse().ok().filter(|number| *number <= max).ok_or_else(invalid);
@@ -310,8 +311,8 @@ pub(super) fn tenant_of(text: &str) -> Result<TenantName, RestError> {
 
 pub(super) fn namespace_of(tenant: &str, local: &str) -> Result<NamespaceName, RestError> {
     let wrong = |error| RestError::precondition(format!("Namespace name is not valid: {error}"));
-    let (tenant, local) =
-        (percent_decode(tenant).unwrap_or_default(), percent_decode(local).unwrap_or_default());
+    let tenant = percent_decode(tenant).unwrap_or_default();
+    let local = percent_decode(local).unwrap_or_default();
     NamespaceName::new(TenantName::parse(&tenant).map_err(wrong)?, &local).map_err(wrong)
 }
 

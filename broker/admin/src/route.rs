@@ -125,7 +125,8 @@ impl Route {
         permission: Permission,
     ) -> Self {
         let schema = RouteSchema { responses: (*handler).responses(), ..RouteSchema::default() };
-        let (pattern, handler) = (Pattern::parse(pattern), Box::new(handler));
+        let pattern = Pattern::parse(pattern);
+        let handler = Box::new(handler);
         Self {
             method,
             pattern,

@@ -27,8 +27,8 @@ impl HttpServer {
     /// Creates the server, which also answers other brokers. `metadata_url` is only reported by the admin API.
     #[must_use]
     pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters, amqp: AmqpServer) -> Self {
-        let (limiter, dispatcher) =
-            (limiters.http.clone(), Dispatcher::new(core, metadata_url, limiters, amqp));
+        let limiter = limiters.http.clone();
+        let dispatcher = Dispatcher::new(core, metadata_url, limiters, amqp);
         dispatcher.core.rpc().serve_calls(&dispatcher, dispatch::handle_forwarded);
         geminga_broker_websocket::gateway::serve_channels(&dispatcher.core);
         Self { dispatcher, limiter }
@@ -42,7 +42,8 @@ impl HttpServer {
 
     /// Serves on bound listeners until `stop` is cancelled, then finishes the requests in progress.
     pub fn serve(self, listeners: Vec<Listener>, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        let (dispatcher, stopped) = (self.dispatcher.clone(), stop.clone());
+        let dispatcher = self.dispatcher.clone();
+        let stopped = stop.clone();
         let recording = async move {
             let Dispatcher { core, history, limiters, .. } = &*dispatcher;
             stopped.run_until_cancelled(record(history, &Admin::of_broker(core), &limiters.pulsar)).await;

@@ -378,7 +378,8 @@ async fn subscriptions_answer_as_pulsar_does() {
 #[tokio::test]
 async fn cursors_start_and_move_where_the_request_says() {
     let s = server().await;
-    let (t, pp) = (format!("{T}/t"), format!("{T}/pp"));
+    let t = format!("{T}/t");
+    let pp = format!("{T}/pp");
     let ledger = s.publish("t", 5).await[0].ledger;
     let after_first = format!(r#"{{"ledgerId":{ledger},"entryId":0,"isExcluded":true}}"#);
     for (method, name, action, body, backlog) in [
@@ -435,8 +436,10 @@ async fn offload_policies_out_of_range_are_refused() {
     let s = server_with(object_store).await;
     let n = |path: &str| format!("/namespaces/public/default/{path}");
     let field = |name: &str, value: &str| format!(r#"{{"managedLedgerOffload{name}":{value}}}"#);
-    let (bytes, seconds) = (field("ThresholdInBytes", "-7"), field("ThresholdInSeconds", "-2"));
-    let (lag, text) = (field("DeletionLagInMillis", "-1"), field("DeletionLagInMillis", "\"x\""));
+    let bytes = field("ThresholdInBytes", "-7");
+    let seconds = field("ThresholdInSeconds", "-2");
+    let lag = field("DeletionLagInMillis", "-1");
+    let text = field("DeletionLagInMillis", "\"x\"");
     let topic = format!("{T}/t/offloadPolicies");
     s.table(&[
         ("PUT", &format!("{T}/t"), "null", 204, "="),

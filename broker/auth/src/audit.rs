@@ -36,7 +36,8 @@ impl Refusals {
     fn count(&mut self, now: Mono) -> Option<u64> {
         self.total += 1;
         if self.window_end.is_none_or(|end| now >= end) {
-            (self.window_end, self.logged_in_window) = (Some(now + Duration::from_secs(1)), 0);
+            self.window_end = Some(now + Duration::from_secs(1));
+            self.logged_in_window = 0;
         }
         if self.logged_in_window == REFUSALS_PER_SECOND {
             self.suppressed += 1;
@@ -69,7 +70,8 @@ impl Audit {
         resource: &Resource,
     ) {
         let Some(suppressed) = self.authorization.lock().count(now) else { return };
-        let ((role, proxy), resource) = (roles(principal), resource.to_string());
+        let (role, proxy) = roles(principal);
+        let resource = resource.to_string();
         let permission = permission.to_string();
         tracing::info!(target: AUDIT_TARGET, %client, role, proxy, permission, resource, suppressed, "denied");
     }
@@ -107,7 +109,9 @@ pub struct AuditedChange {
 impl Drop for AuditedChange {
     fn drop(&mut self) {
         let (role, proxy) = roles(&self.principal);
-        let (client, request, status) = (&self.client, self.request.as_str(), self.status);
+        let client = &self.client;
+        let request = self.request.as_str();
+        let status = self.status;
         tracing::info!(target: AUDIT_TARGET, %client, role, proxy, request, status, "admin change");
     }
 }

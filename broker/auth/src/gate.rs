@@ -56,7 +56,8 @@ impl Gate {
         tasks: &TaskGroup,
     ) -> Self {
         let Security { authenticator, roles } = security;
-        let (methods, records) = (authenticator.clone(), namespaces.clone());
+        let methods = authenticator.clone();
+        let records = namespaces.clone();
         let version = move || methods.version() + records.logins().version();
         let (sender, changes) = watch::channel(version());
         let follow = follow_changes(version, namespaces.changes(), sender);
@@ -91,7 +92,8 @@ impl Gate {
     }
 
     async fn identify(&self, credentials: &Credentials) -> Result<Identity, AuthError> {
-        let (records, configured) = (self.authorizer.namespaces.logins(), &*self.authenticator);
+        let records = self.authorizer.namespaces.logins();
+        let configured = &*self.authenticator;
         let password = match credentials {
             Credentials::Password(text) => (None, &text[..]),
             Credentials::TenantPassword(tenant, text) => (Some(tenant), &text[..]),
@@ -192,7 +194,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_change_is_passed_on_at_once_and_the_next_after_an_interval() {
-        let ((records, changed), (sender, mut connection)) = (watch::channel(0), watch::channel(0));
+        let (records, changed) = watch::channel(0);
+        let (sender, mut connection) = watch::channel(0);
         let check = async {
             sleep(RECHECK_INTERVAL / 5).await;
             for delay in [Duration::ZERO, RECHECK_INTERVAL] {

@@ -17,8 +17,8 @@ const RSA_MODULUS_MIN: usize = 256;
 
 /// Loads the keys, and reloads them when a file changes.
 pub(crate) fn watch(secret: Option<&Path>, public: Option<&Path>) -> Result<Watched<Vec<Key>>, FileError> {
-    let (paths, secrets) =
-        (secret.into_iter().chain(public).map(Path::to_owned), usize::from(secret.is_some()));
+    let paths = secret.into_iter().chain(public).map(Path::to_owned);
+    let secrets = usize::from(secret.is_some());
     Watched::load(paths.collect(), move |files| {
         let (secret, public) = files.split_at(secrets);
         let mut keys = public.first().map(public_keys).transpose()?.unwrap_or_default();

@@ -169,7 +169,8 @@ impl Issuer {
                 cache.last_success = Some(now);
                 if source != cache.source {
                     cache.keys = Arc::new(source.iter().filter_map(signing_key).collect());
-                    (cache.source, cache.version) = (source, cache.version + 1);
+                    cache.source = source;
+                    cache.version = cache.version + 1;
                 }
             }
         }

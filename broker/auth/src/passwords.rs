@@ -87,7 +87,8 @@ impl Passwords {
 
     /// Verifies `user:password` and returns the user's name.
     pub(crate) async fn verify(&self, credentials: &[u8]) -> Result<Arc<str>, AuthError> {
-        let ((name, password), users) = (hashing::split(credentials)?, self.users.get());
+        let (name, password) = hashing::split(credentials)?;
+        let users = self.users.get();
         let user = users.get(name);
         // For an unknown user, compute another user's hash, so that the refusal takes as long.
         let hash = user.or(users.values().next()).ok_or(Refused(WRONG_PASSWORD))?.hash.clone();

@@ -184,7 +184,8 @@ impl ClientFirst {
         };
         let mut fields = bare.split(',');
         let mut field = |prefix| fields.next().and_then(|it| it.strip_prefix(prefix)).ok_or(MALFORMED);
-        let (name, nonce) = (unescape(field("n=")?), field("r=")?.to_owned());
+        let name = unescape(field("n=")?);
+        let nonce = field("r=")?.to_owned();
         let header = message[..message.len() - bare.len()].to_owned();
         Ok(Self { name, authorization, nonce, parts: (header, bare.to_owned()) })
     }
@@ -245,8 +246,10 @@ impl Exchange {
     ) -> (Self, String) {
         let nonce = format!("{}{own_nonce}", first.nonce);
         let answer = format!("r={nonce},s={},i={}", credential.salt, credential.iterations);
-        let (header, transcript) = (first.parts.0.clone(), format!("{},{answer}", first.parts.1));
-        let (tenant, user) = (tenant.clone(), user.to_owned());
+        let header = first.parts.0.clone();
+        let transcript = format!("{},{answer}", first.parts.1);
+        let tenant = tenant.clone();
+        let user = user.to_owned();
         (Self { tenant, user, mechanism, credential, header, nonce, transcript }, answer)
     }
 
@@ -298,16 +301,19 @@ impl Login {
         let Self { mechanism, nonce, bare } = self;
         let mut fields = challenge.split(',');
         let mut field = |prefix| fields.next().and_then(|it| it.strip_prefix(prefix)).ok_or(MALFORMED);
-        let (combined, salt, iterations) = (field("r=")?, decoded(field("s=")?), field("i=")?.parse().ok());
+        let combined = field("r=")?;
+        let salt = decoded(field("s=")?);
+        let iterations = field("i=")?.parse().ok();
         let iterations = iterations
             .filter(|it| ITERATIONS.contains(it) && combined.starts_with(&nonce))
             .ok_or(MALFORMED)?;
-        let (salted, signed) =
-            (salted(mechanism, password.as_bytes(), &salt, iterations), format!("c=biws,r={combined}"));
-        let (credential, transcript) =
-            (from_salted(mechanism, &salted, &salt, iterations), format!("{bare},{challenge},{signed}"));
+        let salted = salted(mechanism, password.as_bytes(), &salt, iterations);
+        let signed = format!("c=biws,r={combined}");
+        let credential = from_salted(mechanism, &salted, &salt, iterations);
+        let transcript = format!("{bare},{challenge},{signed}");
         let sign = |key: &str| mac(mechanism, &decoded(key), transcript.as_bytes());
-        let (client_key, signature) = (mac(mechanism, &salted, b"Client Key"), sign(&credential.stored_key));
+        let client_key = mac(mechanism, &salted, b"Client Key");
+        let signature = sign(&credential.stored_key);
         let proof: Vec<u8> = client_key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
         Ok((
             format!("{signed},p={}", STANDARD.encode(proof)),
@@ -330,7 +336,8 @@ mod tests {
             hash(ScramMechanism::Sha256, b"pencil", &decoded("W22ZaJ0SNY7soEsUEjb6gQ=="), 4096)
         });
         let first = ClientFirst::parse("n,,n=user,r=rOprNGfwEbeRWgbNEkqO").unwrap();
-        let (user, nonce) = ((&TenantName::parse("t").unwrap(), "user"), "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0");
+        let user = (&TenantName::parse("t").unwrap(), "user");
+        let nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
         Exchange::with_nonce(ScramMechanism::Sha256, user, CREDENTIAL.clone(), &first, nonce).0
     }
 

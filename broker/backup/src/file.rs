@@ -114,7 +114,8 @@ pub fn open_head<T: Message + Default>(name: &str, start: &Bytes) -> Result<T, F
 
 /// Decodes a whole file into its head and its body.
 pub fn open<T: Message + Default>(name: &str, file: &Bytes) -> Result<(T, Body), FormatError> {
-    let (head, (head_end, end)) = (open_head(name, file)?, ends(file)?);
+    let head = open_head(name, file)?;
+    let (head_end, end) = ends(file)?;
     if end != file.len() {
         return Err(WRONG_SIZE);
     }

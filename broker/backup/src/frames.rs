@@ -164,7 +164,8 @@ fn visit(mut body: Bytes, mut take: impl FnMut(Frame)) -> Result<(), FormatError
 }
 
 fn decode_one(body: &mut Bytes, next: &mut Option<Position>) -> Option<Option<Frame>> {
-    let (kind, size) = (body.try_get_u8().ok()?, body.try_get_u32_le().ok()? as usize);
+    let kind = body.try_get_u8().ok()?;
+    let size = body.try_get_u32_le().ok()? as usize;
     let mut contents = (size <= body.len()).then(|| body.split_to(size))?;
     match kind {
         POSITION if size == 16 => {
@@ -172,7 +173,8 @@ fn decode_one(body: &mut Bytes, next: &mut Option<Position>) -> Option<Option<Fr
             Some(None)
         }
         ENTRY => {
-            let (position, header) = ((*next)?, *contents.first_chunk()?);
+            let position = (*next)?;
+            let header = *contents.first_chunk()?;
             *next = Some(after(position));
             contents.advance(HEADER_LEN);
             Some(Some(Frame::Entry(Entry { position, header, payload: contents })))
@@ -207,7 +209,8 @@ mod tests {
         let position = b"\x01\x10\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0";
         let frame = [&b"\x02\x21\0\0\0"[..], &[9; HEADER_LEN], &[7]].concat();
         assert_eq!(encode(&[entry(3, 4, 1), entry(3, 5, 1)]), [&position[..], &frame, &frame].concat());
-        let (mut writer, ledger) = (Writer::default(), Offloaded { ledger: 3, ..Offloaded::default() });
+        let mut writer = Writer::default();
+        let ledger = Offloaded { ledger: 3, ..Offloaded::default() };
         writer.offloaded(&ledger);
         assert_eq!(writer.body, b"\x03\x02\0\0\0\x08\x03");
         assert_eq!(decode(writer.body.into()), Ok(vec![Frame::Offloaded(ledger)]));

@@ -31,7 +31,8 @@ fn acl_of(resource: ResourceType, name: &str, role: &str, action: AuthAction) ->
         AuthAction::Produce => Operation::Write,
         _ => return None,
     };
-    let (name, role) = (name.to_owned(), role.to_owned());
+    let name = name.to_owned();
+    let role = role.to_owned();
     Some(Acl { resource, pattern: PatternType::Literal, name, role, operation, deny: false })
 }
 

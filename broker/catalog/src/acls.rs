@@ -318,8 +318,8 @@ mod tests {
                 acls.insert(Acl { resource, ..acl(pattern, &name(rng), operation, rng.below(4) == 0) });
             }
             for _ in 0..50 {
-                let (resource, name) =
-                    ([ResourceType::Topic, ResourceType::Group][rng.below(2) as usize], name(rng));
+                let resource = [ResourceType::Topic, ResourceType::Group][rng.below(2) as usize];
+                let name = name(rng);
                 let covering = acls.all().iter().filter(|it| it.resource == resource && it.covers(&name));
                 let scanned = covering.map(|it| match (it.operation, it.deny) {
                     (Operation::Write, _) => Verdict::Unmatched,

@@ -36,7 +36,8 @@ impl Cleanup {
         of_namespace: Option<policy_values::Retention>,
         mut compaction_threshold: Option<u64>,
     ) -> Option<Self> {
-        let (set, own) = (&record.kafka_configs, &record.policies);
+        let set = &record.kafka_configs;
+        let own = &record.policies;
         if set.is_empty() {
             return None;
         }

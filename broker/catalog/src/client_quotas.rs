@@ -83,14 +83,15 @@ impl ClientQuotas {
         direction: usize,
     ) -> Option<(QuotaEntity, NonZeroU64)> {
         let levels = |name: &str| [Some(Selector::Name(name.to_owned())), Some(Selector::Default), None];
-        let (users, clients) = (levels(user), levels(client_id));
+        let users = levels(user);
+        let clients = levels(client_id);
         let mut entities = users.iter().flat_map(|user| {
             clients.iter().map(|client_id| QuotaEntity { user: user.clone(), client_id: client_id.clone() })
         });
         entities.find_map(|entity| {
             let rate = self.get(&entity)[direction]?;
-            let (user, client_id) =
-                (entity.user.and(users[0].clone()), entity.client_id.and(clients[0].clone()));
+            let user = entity.user.and(users[0].clone());
+            let client_id = entity.client_id.and(clients[0].clone());
             Some((QuotaEntity { user, client_id }, rate))
         })
     }

@@ -158,7 +158,9 @@ impl UntypedCache {
     ) -> BoxFuture<'a, Result<(), MetaError>> {
         Box::pin(async move {
             let mut stream = self.open(&**store, only.as_ref()).await?;
-            let (cache, store, stop) = (self.clone(), store.clone(), tasks.token());
+            let cache = self.clone();
+            let store = store.clone();
+            let stop = tasks.token();
             let follow = async move {
                 let skips = |event: &WatchEvent| matches!((event, &only), (WatchEvent::Put(record), Some(only)) if !only(&record.key));
                 loop {

@@ -36,7 +36,8 @@ async fn store_topic(names: &Namespaces, name: &TopicName) -> TxnOutcome {
 
 #[tokio::test]
 async fn bootstrap_is_idempotent() {
-    let (store, tasks) = (store(), TaskGroup::new());
+    let store = store();
+    let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
     names.bootstrap().await.unwrap();
     let all: Vec<String> = names.all_namespaces().iter().map(ToString::to_string).collect();
@@ -51,8 +52,10 @@ async fn bootstrap_is_idempotent() {
 
 #[tokio::test]
 async fn one_broker_sees_what_another_writes() {
-    let (store, tasks) = (store(), TaskGroup::new());
-    let (one, two) = (open(&store, &tasks).await, open(&store, &tasks).await);
+    let store = store();
+    let tasks = TaskGroup::new();
+    let one = open(&store, &tasks).await;
+    let two = open(&store, &tasks).await;
     let mut changes = two.changes();
     changes.mark_unchanged();
     one.update_policies(&ns("public/default"), |p| {
@@ -76,7 +79,8 @@ async fn one_broker_sees_what_another_writes() {
 
 #[tokio::test]
 async fn only_empty_tenants_can_be_deleted() {
-    let (store, tasks) = (store(), TaskGroup::new());
+    let store = store();
+    let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
     let tenant = TenantName::parse("t").unwrap();
     names.create_tenant(&tenant, &Tenant::default()).await.unwrap();
@@ -97,7 +101,8 @@ async fn only_empty_tenants_can_be_deleted() {
 
 #[tokio::test]
 async fn topic_creation_conflicts_with_namespace_deletion() {
-    let (store, tasks) = (store(), TaskGroup::new());
+    let store = store();
+    let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
     let guard = names.creation_guard(&ns("public/default")).await.unwrap();
     let made = store_topic(&names, &topic("t")).await;
@@ -115,8 +120,11 @@ async fn topic_creation_conflicts_with_namespace_deletion() {
 
 #[tokio::test]
 async fn namespace_deletion_finds_partitioned_topics_missing_from_the_cache() {
-    let (store, tasks, stopped) = (store(), TaskGroup::new(), TaskGroup::new());
-    let (names, late) = (open(&store, &tasks).await, open(&store, &stopped).await);
+    let store = store();
+    let tasks = TaskGroup::new();
+    let stopped = TaskGroup::new();
+    let names = open(&store, &tasks).await;
+    let late = open(&store, &stopped).await;
     stopped.stop();
     assert_eq!(stopped.join(Duration::from_secs(10)).await, Vec::<String>::new());
     names.create_partitioned(&topic("p"), 2, BTreeMap::new()).await.unwrap();
@@ -127,7 +135,8 @@ async fn namespace_deletion_finds_partitioned_topics_missing_from_the_cache() {
 
 #[tokio::test]
 async fn partition_counts_only_grow_and_topic_names_are_unique() {
-    let (store, tasks) = (store(), TaskGroup::new());
+    let store = store();
+    let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
     let p = topic("p");
     names.create_partitioned(&p, 2, BTreeMap::new()).await.unwrap();
@@ -168,7 +177,8 @@ async fn partition_counts_only_grow_and_topic_names_are_unique() {
 
 #[test]
 fn names_must_agree_with_partition_counts() {
-    let (t, p) = (topic("t"), topic("t-partition-3"));
+    let t = topic("t");
+    let p = topic("t-partition-3");
     let table = [
         (&t, None, None),
         (&t, Some(4), Some(ResolveError::IsPartitioned(t.clone()))),
@@ -208,7 +218,8 @@ fn a_metadata_request_finds_creates_or_refuses() {
 
 #[tokio::test]
 async fn a_metadata_request_follows_the_auto_creation_policy() {
-    let (store, tasks) = (store(), TaskGroup::new());
+    let store = store();
+    let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
     assert_eq!(names.partition_metadata(&topic("a"), true).await.unwrap(), 0);
     let rule = |count| AutoTopicCreation {
@@ -234,7 +245,8 @@ async fn a_metadata_request_follows_the_auto_creation_policy() {
 
 #[tokio::test]
 async fn topic_records_are_shared_by_partitions_and_vanish_when_empty() {
-    let (store, tasks) = (store(), TaskGroup::new());
+    let store = store();
+    let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
     let set = |n| {
         move |r: &mut TopicRecord| {
@@ -252,7 +264,8 @@ async fn topic_records_are_shared_by_partitions_and_vanish_when_empty() {
 
 #[tokio::test]
 async fn records_of_a_later_release_are_refused_and_never_overwritten() {
-    let (store, tasks) = (store(), TaskGroup::new());
+    let store = store();
+    let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
     let key = names.cluster_keys().namespace(&ns("public/default"));
     let txn = Txn {
@@ -310,7 +323,8 @@ fn patterns_match_whole_names_without_domain_and_partition() {
 
 #[tokio::test]
 async fn a_topics_creation_depends_on_its_namespace_and_its_partitioned_parent() {
-    let (store, tasks) = (store(), TaskGroup::new());
+    let store = store();
+    let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
     names.bootstrap().await.unwrap();
     let plain = topic("persistent://public/default/both");
@@ -332,8 +346,10 @@ async fn a_topics_creation_depends_on_its_namespace_and_its_partitioned_parent()
 
 #[tokio::test]
 async fn deletion_blocks_new_partitions_and_fails_if_its_mark_was_cleared() {
-    let (store, tasks) = (store(), TaskGroup::new());
-    let (names, other) = (open(&store, &tasks).await, open(&store, &tasks).await);
+    let store = store();
+    let tasks = TaskGroup::new();
+    let names = open(&store, &tasks).await;
+    let other = open(&store, &tasks).await;
     let p = topic("p");
     names.create_partitioned(&p, 2, BTreeMap::new()).await.unwrap();
     let early = names.topic_creation_guard(&p.partition(0)).await.unwrap();

@@ -85,10 +85,12 @@ impl TopicDirectory {
 
     /// Reads the records of one topic, without waiting for the watches.
     pub async fn refresh(&self, topic: &TopicName) -> Result<(), MetaError> {
-        let (store, keys, caches) =
-            (self.namespaces.store(), self.namespaces.keys(), self.namespaces.caches());
-        let (settings, partitioned, stored) =
-            (keys.topic_settings(topic), keys.partitioned(topic), keys.topic(topic));
+        let store = self.namespaces.store();
+        let keys = self.namespaces.keys();
+        let caches = self.namespaces.caches();
+        let settings = keys.topic_settings(topic);
+        let partitioned = keys.partitioned(topic);
+        let stored = keys.topic(topic);
         tokio::try_join!(
             caches.topics.refresh(store, &settings),
             caches.partitioned.refresh(store, &partitioned),

@@ -98,7 +98,8 @@ impl TopicLists {
             partitioned: self.namespaces.partitioned_topics(namespace),
         };
         let events = follower.open().await?;
-        let ((sender, receiver), stop) = (watch::channel(follower.list()), self.tasks.token());
+        let (sender, receiver) = watch::channel(follower.list());
+        let stop = self.tasks.token();
         self.tasks.spawn(format!("topic list of {namespace}"), OnFailure::Log, async move {
             tokio::select! {
                 () = follower.run(events, &sender) => {}
@@ -131,8 +132,8 @@ impl Follower {
 
     /// Opens the watch and then lists the records, so that no change is missed.
     async fn open(&mut self) -> Result<WatchStream, MetaError> {
-        let (store, prefix) =
-            (self.namespaces.store(), self.namespaces.keys().topics_prefix(&self.namespace));
+        let store = self.namespaces.store();
+        let prefix = self.namespaces.keys().topics_prefix(&self.namespace);
         let events = store.watch(&prefix).await?;
         let records = list_all_keys(store, &prefix).await?.into_iter();
         self.stored = records.map(|record| (record.key.clone(), self.topic_of(&record.key))).collect();
@@ -271,13 +272,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn watchers_share_one_list_that_a_rewritten_record_does_not_change() {
-        let (store, tasks) = (store(), TaskGroup::new());
+        let store = store();
+        let tasks = TaskGroup::new();
         let namespaces = open(&store, &tasks).await;
         let pool = TenantPool::new(geminga_common::low_priority::LowPriorityPool::inline());
         let lists = TopicLists::new(namespaces.clone(), tasks.clone(), pool);
         let name = topic("t");
         let watch = || lists.watch(name.namespace(), ".*".to_owned());
-        let (mut first, second) = (watch().await.unwrap(), watch().await.unwrap());
+        let mut first = watch().await.unwrap();
+        let second = watch().await.unwrap();
         assert!(first.lists.same_channel(&second.lists));
 
         let ops = vec![Op::put(namespaces.keys().topic(&name), "record")];

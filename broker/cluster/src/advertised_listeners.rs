@@ -113,7 +113,8 @@ mod tests {
     #[test]
     fn a_name_collects_one_url_per_scheme() {
         let listeners = parse("out:pulsar+ssl://[::1]:1, out:https://a.b:2,in:pulsar://c:3").unwrap();
-        let (pulsar_tls, https) = (Some("pulsar+ssl://[::1]:1".into()), Some("https://a.b:2".into()));
+        let pulsar_tls = Some("pulsar+ssl://[::1]:1".into());
+        let https = Some("https://a.b:2".into());
         assert_eq!(listeners.get("out"), Some(&ListenerUrls { pulsar_tls, https, ..Default::default() }));
         for (text, reason) in [
             ("pulsar://a:1", "does not have the form"),

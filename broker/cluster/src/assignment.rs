@@ -49,7 +49,9 @@ impl Assignment {
             ownership,
             keys,
         });
-        let (keys, changes, counts) = (this.keys.clone(), this.changes.clone(), this.counts.clone());
+        let keys = this.keys.clone();
+        let changes = this.changes.clone();
+        let counts = this.counts.clone();
         this.owners.observe(move |key, old, new| {
             let mut counts = counts.lock();
             old.inspect(|old| *counts.entry(old.member.id.clone()).or_insert(1) -= 1);
@@ -57,7 +59,8 @@ impl Assignment {
             counts.retain(|_, count| *count > 0);
             keys.bundle_of_owner_key(key).inspect(|bundle| changes.send(bundle));
         });
-        let (keys, changes) = (this.keys.clone(), this.changes.clone());
+        let keys = this.keys.clone();
+        let changes = this.changes.clone();
         this.epochs.observe(move |key, _, _| {
             keys.bundle_of_key(key).inspect(|bundle| changes.send(bundle));
         });

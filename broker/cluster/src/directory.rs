@@ -38,7 +38,8 @@ impl Peer {
     /// The record of the broker with these addresses.
     #[must_use]
     pub fn new(addresses: &Addresses, link: String, process: u64) -> Self {
-        let (tls, listeners) = (addresses.tls.clone(), addresses.listeners.clone());
+        let tls = addresses.tls.clone();
+        let listeners = addresses.listeners.clone();
         Self { member: addresses.member(), link, process, tls, listeners, zone: addresses.zone.clone() }
     }
 
@@ -65,7 +66,8 @@ impl Directory {
         keys: Arc<Keys>,
         tasks: &TaskGroup,
     ) -> Result<Self, MetaError> {
-        let (peers, (changed, changes)) = (RecordCache::new(keys.broker_links_prefix()), watch::channel(()));
+        let peers = RecordCache::new(keys.broker_links_prefix());
+        let (changed, changes) = watch::channel(());
         peers.start(store, tasks, move || changed.send_replace(())).await?;
         Ok(Self { store: store.clone(), keys, peers, changes })
     }

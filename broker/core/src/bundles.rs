@@ -139,7 +139,8 @@ impl Bundles {
     }
 
     fn start_resolving(&self, bundle: &Bundle) -> Resolving {
-        let (bundles, bundle) = (self.clone(), bundle.clone());
+        let bundles = self.clone();
+        let bundle = bundle.clone();
         let resolve = async move {
             let result = bundles.find_or_assign(&bundle).await;
             if result == Err(BundleError::NoSuchBundle) {

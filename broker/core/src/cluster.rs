@@ -153,7 +153,8 @@ impl Cluster {
     pub(crate) async fn fragments_of(&self, ledger: LedgerId) -> Result<Vec<Fragment>, TopicError> {
         let stored = self.storage.metadata.get(&self.storage.keys.ledger(ledger)).await;
         let failed = |error: MetaError| TopicError::Metadata(error.code(), error.to_string());
-        let (stored, in_log) = (stored.map_err(failed)?, self.storage.keys.wal_ledger(ledger));
+        let stored = stored.map_err(failed)?;
+        let in_log = self.storage.keys.wal_ledger(ledger);
         if stored.is_none() && self.storage.metadata.get(&in_log).await.map_err(failed)?.is_some() {
             return Ok(Vec::new());
         }
@@ -192,7 +193,8 @@ impl Cluster {
     /// The bookies that hold a lease, but do not answer this broker within `limit`.
     pub async fn silent_bookies(&self, limit: Duration) -> Vec<String> {
         let Some(access) = &self.repair else { return Vec::new() };
-        let (view, mut probes) = (access.registry.view(), Vec::new());
+        let view = access.registry.view();
+        let mut probes = Vec::new();
         for (id, known) in &view.bookies {
             let Some(record) = known.live.as_ref().and(known.record.as_ref()) else { continue };
             let bookie = BookieRef { id: id.clone(), incarnation: record.incarnation };

@@ -157,7 +157,8 @@ impl Core {
             Assignment::start(&deps.metadata, storage.keys.clone(), ownership.clone(), &deps.tasks).await?;
         let assigner = deps.link.clone().map(|link| {
             rpc.link.get_or_init(|| link);
-            let (id, clock) = (ownership.member().id.clone(), deps.clock.clone());
+            let id = ownership.member().id.clone();
+            let clock = deps.clock.clone();
             Assigner::new(rpc.clone(), peers.clone(), id, namespaces.clone(), clock, assignment.clone())
         });
         let bundles = Bundles::new(namespaces, ownership, assignment, assigner, deps.tasks.clone());

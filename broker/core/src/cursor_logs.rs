@@ -58,7 +58,8 @@ impl CursorLogs {
                     }
                     old => {
                         let closing = OptionFuture::from(old.and_then(|old| old.closing.clone()));
-                        let (deps, bundle) = (self.storage.cursor_deps(grant), grant.bundle.clone());
+                        let deps = self.storage.cursor_deps(grant);
+                        let bundle = grant.bundle.clone();
                         let open = async move {
                             closing.await;
                             CursorLog::open(deps, &bundle).await
@@ -94,7 +95,8 @@ impl CursorLogs {
     /// Closes the logs that were not used since the previous call. A log that only state tables use stays in memory, but
     /// closes its ledger. One with loaded topics keeps it, so that acknowledgements need no metadata store.
     pub(crate) async fn close_idle(&self, has_topics: impl Fn(&Bundle) -> bool) {
-        let (mut idle, mut shared) = (Vec::new(), Vec::new());
+        let mut idle = Vec::new();
+        let mut shared = Vec::new();
         for (bundle, entry) in self.logs.lock().iter_mut() {
             let Some(Ok(log)) = entry.opening.peek() else { continue };
             let was_used = std::mem::replace(&mut entry.was_used, log.is_shared());
@@ -121,7 +123,8 @@ impl CursorLogs {
                     bundle
                 });
             }
-            let (bundle, mut logs) = (closed.next().await, self.logs.lock());
+            let bundle = closed.next().await;
+            let mut logs = self.logs.lock();
             if let Some(bundle) =
                 bundle.filter(|it| logs.get(it).is_some_and(|entry| entry.closing.is_some()))
             {

@@ -36,7 +36,8 @@ impl Home<'_> {
 
     /// Completes when this broker stops being the home `id`.
     pub async fn ended(self, id: u64) {
-        let (mut members, mut isolation) = (self.0.peers().changes(), self.0.isolation());
+        let mut members = self.0.peers().changes();
+        let mut isolation = self.0.isolation();
         while id == self.0.process() || (self.is(id) && !*isolation.borrow()) {
             tokio::select! {
                 Ok(()) = members.changed() => {}

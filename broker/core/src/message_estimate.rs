@@ -20,7 +20,8 @@ impl MessageEstimate {
         is_filtered: bool,
         messages_from: impl Fn(Position) -> u64,
     ) -> Self {
-        let (backlog, floor) = (acks.backlog(log), log.settle(acks.floor()));
+        let backlog = acks.backlog(log);
+        let floor = log.settle(acks.floor());
         if backlog == 0 {
             return Self { messages: 0, is_exact: true };
         }

@@ -32,7 +32,8 @@ impl QuotaExchange {
     /// Starts to share quotas.
     pub fn start(core: &Core) {
         let link = core.rpc().clone();
-        let (own_id, quotas) = (core.addresses().member().id, &core.topics.context.quotas);
+        let own_id = core.addresses().member().id;
+        let quotas = &core.topics.context.quotas;
         let new = || Arc::new(QuotaPeers::new(core.peers().clone(), own_id, link, core.clock().clone()));
         let exchange = Arc::new(Self {
             topics: core.topics.clone(),
@@ -40,7 +41,8 @@ impl QuotaExchange {
             peers: quotas.peers.get_or_init(new).clone(),
         });
         let brokers = core.peers().changes();
-        let (running, stop) = (exchange.clone(), core.tasks().token());
+        let running = exchange.clone();
+        let stop = core.tasks().token();
         core.tasks().spawn("quota exchange", OnFailure::StopProcess, async move {
             let work = futures::future::join(running.borrow_tokens(brokers), running.follow_storage());
             stop.run_until_cancelled(work).await;

@@ -94,9 +94,10 @@ impl StreamTransport for Network {
         Box::pin(async move {
             let core = self.core(address)?;
             let [(client, mut near), (mut far, server)] = [PIPE_BYTES; 2].map(tokio::io::duplex);
-            let (rpc, stop) = (core.rpc().clone(), core.tasks().token());
-            let (serve, cut) =
-                (async move { rpc.accept(service, header, Box::new(server)).await }, stop.child_token());
+            let rpc = core.rpc().clone();
+            let stop = core.tasks().token();
+            let serve = async move { rpc.accept(service, header, Box::new(server)).await };
+            let cut = stop.child_token();
             self.streams.lock().push(cut.clone());
             core.tasks().spawn("stream", OnFailure::Log, stop.run_until_cancelled_owned(serve).map(drop));
             core.tasks().spawn("network", OnFailure::Log, async move {
@@ -170,8 +171,8 @@ pub struct Cluster {
 impl Cluster {
     pub async fn new() -> Self {
         let clock: Arc<dyn Clock> = Arc::new(SimulatedClock(Instant::now()));
-        let (store, keys) =
-            (Arc::new(MemoryStore::new(clock.clone())), Keys::new(&Config::default().cluster));
+        let store = Arc::new(MemoryStore::new(clock.clone()));
+        let keys = Keys::new(&Config::default().cluster);
         cluster_level::initialize(&*store, &keys).await.unwrap();
         Self {
             clock,
@@ -193,7 +194,8 @@ impl Cluster {
     /// Starts a new process, under a new id or that of an evicted broker.
     pub async fn start_broker(&mut self, id: String) -> Broker {
         self.last_process += 1;
-        let (process, tasks) = (self.last_process, TaskGroup::new());
+        let process = self.last_process;
+        let tasks = TaskGroup::new();
         let store = Arc::new(BrokerStore {
             listed: self.listed.clone(),
             store: self.store.clone(),
@@ -213,8 +215,8 @@ impl Cluster {
             tasks: tasks.clone(),
         });
         let alone = Deps::alone(store, Arc::new(ledgers), &tasks, &id).await;
-        let (peer, lease) =
-            (Peer::new(&alone.addresses, id.clone(), process), alone.session.held().unwrap().0);
+        let peer = Peer::new(&alone.addresses, id.clone(), process);
+        let lease = alone.session.held().unwrap().0;
         let ops = vec![
             Op::Put { key: self.keys.live_broker(&id), value: peer.member.encode(), lease: Some(lease) },
             Op::Put { key: self.keys.broker_link(&id), value: peer.encode(), lease: Some(lease) },

@@ -27,7 +27,8 @@ impl SizeLimits {
     /// The limit to announce to clients, in bytes.
     pub fn announced(&self, now: Mono) -> usize {
         let Some((bookie, entry_limit)) = (self.lowest_entry_limit)() else { return self.configured };
-        let (takes, own) = (message_limit(entry_limit), self.configured);
+        let takes = message_limit(entry_limit);
+        let own = self.configured;
         if takes < own && self.warnings.admit(now).is_some() {
             tracing::warn!(%bookie, takes, own, "a bookie's max_message_size is below this broker's; the lower limit applies");
         }

@@ -86,7 +86,8 @@ impl Storage {
     /// The dependencies of a managed ledger. Each of its metadata transactions includes the ownership
     /// conditions in `guard`.
     pub(crate) fn ledger_deps(&self, owner_epoch: OwnerEpoch, guard: Vec<Compare>) -> ml::Deps {
-        let (lease, level) = (self.lease.clone(), self.level.clone());
+        let lease = self.lease.clone();
+        let level = self.level.clone();
         ml::Deps {
             ledgers: self.ledgers.clone(),
             meta: self.gated.clone(),

@@ -90,7 +90,8 @@ impl Topics {
     pub(crate) fn new(context: Arc<TopicContext>, storage: Arc<Storage>, bundles: Bundles) -> Arc<Self> {
         let cursor_logs = CursorLogs::new(storage.clone());
 
-        let (load_meter, load_slots) = (LoadMeter::new(context.clock.clone()), Semaphore::new(LOADS_MAX));
+        let load_meter = LoadMeter::new(context.clock.clone());
+        let load_slots = Semaphore::new(LOADS_MAX);
         Arc::new(Self {
             context,
             storage,
@@ -236,8 +237,10 @@ impl Topics {
         create: bool,
         id: u64,
     ) -> BoxFuture<'static, Result<TopicHandle, TopicError>> {
-        let (context, started) = (self.context.clone(), self.context.clock.mono());
-        let (topics, key) = (self.clone(), name.clone());
+        let context = self.context.clone();
+        let started = self.context.clock.mono();
+        let topics = self.clone();
+        let key = name.clone();
         traced(span!("topic.load", topic = %name), self.load(name, create, id))
             .inspect(move |result| {
                 context.metrics.topic_loads.record(result, context.clock.mono().saturating_sub(started));
@@ -297,7 +300,9 @@ impl Topics {
         if let Some(settled) = self.context.unloaded.loaded(name, grant.epoch) {
             task.resume_from(&settled);
         }
-        let (topics, own, epoch) = (self.clone(), handle.clone(), grant.epoch);
+        let topics = self.clone();
+        let own = handle.clone();
+        let epoch = grant.epoch;
         let run = async move {
             let try_release = || {
                 let _no_new_handles = topics.slots.lock();
@@ -353,7 +358,8 @@ impl Topics {
 
     /// Runs `work` once fewer than [`LOADS_MAX`] other loads are running, in the order of the calls.
     async fn in_load_slot<T>(&self, work: impl Future<Output = T>) -> T {
-        let (permit, mut work) = (self.load_slots.acquire().await, std::pin::pin!(work));
+        let permit = self.load_slots.acquire().await;
+        let mut work = std::pin::pin!(work);
         if let Ok(result) = tokio::time::timeout(SLOW_LOAD, &mut work).await {
             return result;
         }

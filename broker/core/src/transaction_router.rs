@@ -68,7 +68,8 @@ impl Transport for TransactionRouter {
     fn send(&self, topic: TopicName, request: Request) -> BoxFuture<'_, Answer> {
         Box::pin(async move {
             let topics = self.topics.upgrade().ok_or_else(|| unavailable(TopicError::NotReady))?;
-            let (context, request) = (&topics.context, Forwarded(topic, request));
+            let context = &topics.context;
+            let request = Forwarded(topic, request);
             let deadline = context.clock.mono() + RETRY_FOR;
             let has_time = || !context.draining.is_cancelled() && context.clock.mono() < deadline;
             let attempt = || async {

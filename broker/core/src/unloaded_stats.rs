@@ -257,8 +257,8 @@ impl UnloadedStats {
         assigned: impl Fn(&NamespaceName) -> Vec<AssignedBundle>,
         now: Mono,
     ) -> Vec<Job> {
-        let (Table { namespaces, unfinished, settled, jobs_started }, mut jobs) =
-            (&mut *self.table.lock(), Vec::new());
+        let Table { namespaces, unfinished, settled, jobs_started } = &mut *self.table.lock();
+        let mut jobs = Vec::new();
         for namespace in changed.take() {
             let old = namespaces.remove(&namespace).into_iter().flatten();
             let mut old: HashMap<_, _> = old.map(|it| (it.bundle.range, it)).collect();
@@ -315,7 +315,8 @@ impl UnloadedStats {
         let mut table = self.table.lock();
         let mut bundles = table.namespaces.get_mut(&job.bundle.namespace).into_iter().flatten();
         let Some(stats) = bundles.find(|stats| stats.job == Some(job.id)) else { return };
-        (stats.job, stats.failure) = (None, None);
+        stats.job = None;
+        stats.failure = None;
         let measured = match result {
             Ok(measured) => measured,
             Err(reason) => {

@@ -113,8 +113,11 @@ impl UsageTracker {
     }
 
     async fn watch_reports(&self) -> Result<(), MetaError> {
-        let (storage, own_id) = (&self.topics.storage, self.broker_id().to_owned());
-        let (keys, changed, elsewhere) = (storage.keys.clone(), self.changed.clone(), self.elsewhere.clone());
+        let storage = &self.topics.storage;
+        let own_id = self.broker_id().to_owned();
+        let keys = storage.keys.clone();
+        let changed = self.changed.clone();
+        let elsewhere = self.elsewhere.clone();
         let cache = RecordCache::<Arc<[u8]>>::with_decoder(keys.usage_prefix(), |value| Ok(value.into()));
         cache.observe(move |key, _, new| {
             let Some((broker, tenant)) = keys.usage_of_key(key).filter(|it| it.0 != own_id) else { return };
@@ -210,8 +213,10 @@ impl UsageTracker {
     }
 
     fn usage(&self, tenant: &TenantName) -> TenantUsage {
-        let (quotas, namespaces) = (&self.topics.context.quotas, self.namespaces());
-        let (size, own_namespaces) = (quotas.storage.total(tenant), namespaces.namespaces_of(tenant));
+        let quotas = &self.topics.context.quotas;
+        let namespaces = self.namespaces();
+        let size = quotas.storage.total(tenant);
+        let own_namespaces = namespaces.namespaces_of(tenant);
         let partitioned = own_namespaces.iter().flat_map(|name| namespaces.partitioned_topics(name));
         TenantUsage {
             activity: quotas.activity(tenant),
@@ -239,7 +244,8 @@ impl UsageTracker {
 
     /// Brings the sizes of a tenant's bundles up to date. Returns its activity on the other brokers.
     async fn refresh(&self, tenant: &TenantName) -> Result<(Activity, StorageActivity), MetaError> {
-        let (storage, table) = (&self.topics.storage, &self.topics.context.quotas.storage);
+        let storage = &self.topics.storage;
+        let table = &self.topics.context.quotas.storage;
         let elsewhere = self.apply_known(tenant);
         for (bundle, epoch) in table.unscanned(tenant) {
             let size = |record: &Record| self.size_of(record);
@@ -262,14 +268,16 @@ impl UsageTracker {
     /// Applies the assignment of a tenant's bundles and the reports of other brokers, and returns their activity.
     fn apply_known(&self, tenant: &TenantName) -> (Activity, StorageActivity) {
         // The lock also keeps a concurrent call from applying older figures after newer ones.
-        let (reports, quotas, bundles) =
-            (self.elsewhere.lock(), &self.topics.context.quotas, &self.topics.bundles);
-        let (namespaces, boundaries) =
-            (self.namespaces().namespaces_of(tenant), self.namespaces().boundaries());
+        let reports = self.elsewhere.lock();
+        let quotas = &self.topics.context.quotas;
+        let bundles = &self.topics.bundles;
+        let namespaces = self.namespaces().namespaces_of(tenant);
+        let boundaries = self.namespaces().boundaries();
         let existing: HashSet<Bundle> = namespaces.iter().flat_map(|it| boundaries.list(it)).collect();
         let assigned = existing.iter().filter_map(|it| bundles.assignment.get(it));
         quotas.storage.assign(tenant, &assigned.map(|it| (it.bundle, it.epoch)).collect());
-        let (mut elsewhere, mut storage) = (Activity::default(), StorageActivity::default());
+        let mut elsewhere = Activity::default();
+        let mut storage = StorageActivity::default();
         for report in reports.get(tenant).into_iter().flatten().filter_map(|it| decode::<Report>(&it.1).ok())
         {
             elsewhere.add(report.activity);

@@ -33,12 +33,14 @@ impl HashStates {
     }
 
     pub(crate) fn get(&self, hash: u16) -> HashState {
-        let (page, at) = (usize::from(hash) / PAGE, usize::from(hash) % PAGE);
+        let page = usize::from(hash) / PAGE;
+        let at = usize::from(hash) % PAGE;
         self.pages.get(page).and_then(Option::as_ref).map_or_else(HashState::default, |states| states[at])
     }
 
     pub(crate) fn at(&mut self, hash: u16) -> &mut HashState {
-        let (page, at) = (usize::from(hash) / PAGE, usize::from(hash) % PAGE);
+        let page = usize::from(hash) / PAGE;
+        let at = usize::from(hash) % PAGE;
         if self.pages.len() <= page {
             self.pages.resize_with(page + 1, || None);
         }

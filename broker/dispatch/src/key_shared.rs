@@ -99,7 +99,8 @@ impl KeyShared {
             self.policy = Some(Policy { selector, out_of_order: spec.allow_out_of_order });
             self.recount_waiting();
         }
-        let (name, ranges) = (spec.name.clone(), ranges.to_vec());
+        let name = spec.name.clone();
+        let ranges = ranges.to_vec();
         let slot = self.core.add(spec)?;
         if self.ready.len() <= slot as usize {
             self.ready.resize_with(slot as usize + 1, PositionMap::new);

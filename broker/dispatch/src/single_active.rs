@@ -225,7 +225,8 @@ impl SingleActive {
         out: &mut Vec<Delivery>,
     ) -> Offered {
         let Some(ReadKind::Forward) = self.reader.finish(read) else { return Offered::Stale };
-        let (active, failover) = (self.active, self.failover);
+        let active = self.active;
+        let failover = self.failover;
         let consumer = self.consumers.iter_mut().find(|consumer| Some(consumer.spec.key) == active);
         let Some(consumer) = consumer else { return Offered::Stale };
         let mut reached = next;

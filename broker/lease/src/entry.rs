@@ -169,7 +169,8 @@ pub(crate) fn decoding_cost(payload: &Bytes) -> usize {
 
 /// The messages of a stored entry, with attempt 0.
 pub(crate) fn deliveries(read: &ReadEntry, partition: u32) -> Result<impl Iterator<Item = Delivery> + use<>> {
-    let (position, header) = (read.position, read.entry.header);
+    let position = read.position;
+    let header = read.entry.header;
     Ok((0..).zip(decode(&read.entry.payload)?).map(move |(nth, message)| Delivery {
         receipt: Receipt { partition, id: (position, nth), batch_size: header.messages, attempt: 0 },
         index: header.first_index.0 + u64::from(nth),
@@ -195,7 +196,8 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Message>> {
             decompress(codec, view.uncompressed_size as usize, parts.payload()).map_err(unreadable)?.into()
         }
     };
-    let (deliver_at_ms, mut seen) = (view.deliver_at_time.and_then(|ms| u64::try_from(ms).ok()), 0);
+    let deliver_at_ms = view.deliver_at_time.and_then(|ms| u64::try_from(ms).ok());
+    let mut seen = 0;
     let mut message = |key: Option<&str>, stored: PropertiesView<'_>, event_ms: Option<u64>, payload| {
         let mut properties = Vec::new();
         stored.for_each(|name, value| {
@@ -205,7 +207,8 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Message>> {
         if seen > PROPERTIES_MAX {
             return Err(unreadable(format!("it has more than {PROPERTIES_MAX} properties")));
         }
-        let (key, event_ms) = (key.map(str::to_owned), event_ms.filter(|ms| *ms > 0));
+        let key = key.map(str::to_owned);
+        let event_ms = event_ms.filter(|ms| *ms > 0);
         Ok(Message { key, properties, event_ms, deliver_at_ms, payload })
     };
     let Some(count) = view.num_messages_in_batch else {

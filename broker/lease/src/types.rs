@@ -162,7 +162,8 @@ impl Receipt {
     /// Big-endian: ledger id and entry id in eight bytes; batch index, batch size, partition and attempt in four.
     #[must_use]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
-        let ((position, nth), mut bytes) = (self.id, [0; Self::BYTES]);
+        let (position, nth) = self.id;
+        let mut bytes = [0; Self::BYTES];
         let mut out = &mut bytes[..];
         [position.ledger.0, position.entry.0].into_iter().for_each(|id| out.put_u64(id));
         [nth, self.batch_size, self.partition, self.attempt]

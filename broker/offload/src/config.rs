@@ -262,7 +262,8 @@ impl Config {
     /// Describes the store for messages: the URL and any custom endpoint, without secrets.
     #[must_use]
     pub fn location(&self) -> String {
-        let (url, endpoint) = (redact_url(&self.url), redact_url(&self.endpoint));
+        let url = redact_url(&self.url);
+        let endpoint = redact_url(&self.endpoint);
         if endpoint.is_empty() { url } else { format!("{url} at {endpoint}") }
     }
 
@@ -363,7 +364,8 @@ impl Config {
         if !self.enabled() && !self.stores.is_empty() {
             return Err(Invalid::MissingSetting("stores", "url", "set the store of the other tenants"));
         }
-        let (mut names, mut tenants) = (BTreeSet::from([StoreName::DEFAULT]), BTreeSet::new());
+        let mut names = BTreeSet::from([StoreName::DEFAULT]);
+        let mut tenants = BTreeSet::new();
         let mut places = BTreeSet::from([self.location()]);
         for (store, (name, config)) in self.stores.iter().zip(self.each_store().into_iter().skip(1)) {
             let invalid = |why: &str| Invalid::Store(store.name.clone(), why.to_owned());
@@ -394,7 +396,8 @@ impl Config {
 
     /// Checks that the disk cache settings are complete and that its directory does not overlap the store.
     fn validate_disk_cache(&self) -> Result<(), Invalid> {
-        let (dir, size) = (&self.disk_cache_dir, self.disk_cache_size.0);
+        let dir = &self.disk_cache_dir;
+        let size = self.disk_cache_size.0;
         match (dir.is_empty(), size) {
             (true, 0) => return Ok(()),
             (true, _) => {
@@ -420,7 +423,8 @@ impl Config {
             }
             (false, _) => {}
         }
-        let (cache, store) = (Path::new(dir), self.url.strip_prefix("file://").map(Path::new));
+        let cache = Path::new(dir);
+        let store = self.url.strip_prefix("file://").map(Path::new);
         match store.filter(|store| store.starts_with(cache) || cache.starts_with(store)) {
             Some(_) => Err(Invalid::Overlap(dir.clone())),
             None => Ok(()),
@@ -430,7 +434,8 @@ impl Config {
     /// Returns the disk cache settings, or `None` if it is disabled.
     #[must_use]
     pub fn disk_cache(&self) -> Option<Settings> {
-        let (dir, bytes) = (&self.disk_cache_dir, self.disk_cache_size.0);
+        let dir = &self.disk_cache_dir;
+        let bytes = self.disk_cache_size.0;
         let settings = || Settings {
             dir: dir.into(),
             bytes,
@@ -443,7 +448,8 @@ impl Config {
     /// Returns the rules for combining several small ledgers into one object.
     #[must_use]
     pub fn compound_policy(&self) -> CompoundPolicy {
-        let (below, size) = (self.compound_below.0, self.compound_size.0);
+        let below = self.compound_below.0;
+        let size = self.compound_size.0;
         CompoundPolicy { below, size, age_ms: self.compound_age_s * 1000 }
     }
 
@@ -494,7 +500,9 @@ mod tests {
     #[test]
     fn disk_cache_settings_must_be_complete_and_not_overlap_the_store() {
         let check = |dir: &str, size: &str, url: &str| {
-            let (disk_cache_dir, disk_cache_size, url) = (dir.into(), size.parse().unwrap(), url.into());
+            let disk_cache_dir = dir.into();
+            let disk_cache_size = size.parse().unwrap();
+            let url = url.into();
             let config = Config { disk_cache_dir, disk_cache_size, url, ..Config::default() };
             config.validate().map(|()| config.disk_cache().is_some()).map_err(|error| error.to_string())
         };

@@ -77,7 +77,8 @@ pub enum Step {
 /// in the bucket.
 #[must_use]
 pub fn decide(cluster: &str, here: &str, recorded: Option<&IdentityRecord>, bucket: &InBucket) -> Step {
-    let (here_is, key) = (here.to_owned(), key::identity(cluster));
+    let here_is = here.to_owned();
+    let key = key::identity(cluster);
     let refuse = |refusal| Step::Refuse(refusal);
     match (recorded, bucket) {
         (_, InBucket::Unreadable(why)) => {

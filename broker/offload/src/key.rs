@@ -44,7 +44,8 @@ impl fmt::Debug for AttemptId {
 #[must_use]
 pub fn object(cluster: &str, begun_ms: u64, topic: TopicId, ledger: LedgerId, attempt: AttemptId) -> String {
     let (year, month) = month_of(begun_ms);
-    let (below, hash) = (cluster_prefix(cluster), topic_hash(topic));
+    let below = cluster_prefix(cluster);
+    let hash = topic_hash(topic);
     format!("{below}/{year:04}{month:02}/{hash}/{topic}/{ledger}-{attempt}")
 }
 
@@ -81,7 +82,8 @@ pub fn parse(cluster: &str, key: &str) -> Option<ParsedKey> {
     let rest = key.strip_prefix(&cluster_prefix(cluster))?.strip_prefix('/')?;
     let [month, _hash, topic, name]: [&str; 4] = rest.split('/').collect::<Vec<_>>().try_into().ok()?;
     let (ledger, attempt) = name.split_once('-')?;
-    let (topic, ledger) = (TopicId(topic.parse().ok()?), LedgerId(ledger.parse().ok()?));
+    let topic = TopicId(topic.parse().ok()?);
+    let ledger = LedgerId(ledger.parse().ok()?);
     let attempt = AttemptId(u64::from_str_radix(attempt, 16).ok()?);
     let begun_ms = month_start_ms(month.get(..4)?.parse().ok()?, month.get(4..)?.parse().ok()?)?;
     (object(cluster, begun_ms, topic, ledger, attempt) == key).then_some(ParsedKey {
@@ -96,7 +98,9 @@ pub fn parse(cluster: &str, key: &str) -> Option<ParsedKey> {
 #[must_use]
 pub fn topic_of(name: &str) -> Option<TopicId> {
     let mut parts = name.rsplit('/');
-    let (object, topic, hash) = (parts.next()?, parts.next()?, parts.next()?);
+    let object = parts.next()?;
+    let topic = parts.next()?;
+    let hash = parts.next()?;
     let (ledger, attempt) = object.split_once('-')?;
     let topic = TopicId(topic.parse().ok()?);
     let named = ledger.parse::<u64>().is_ok() && u64::from_str_radix(attempt, 16).is_ok();

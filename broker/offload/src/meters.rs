@@ -182,7 +182,8 @@ impl Meters {
     /// Returns the current values of one topic's offload metrics.
     #[must_use]
     pub fn stats(&self, meter: &Meter) -> OffloadStats {
-        let (get, slot) = (|counter: &AtomicU64| counter.load(Ordering::Relaxed), self.slot());
+        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let slot = self.slot();
         OffloadStats {
             objects: get(&meter.objects),
             ledgers: get(&meter.ledgers),
@@ -336,7 +337,8 @@ mod tests {
     #[test]
     fn a_tenants_account_outlives_its_topics() {
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
-        let (one, two) = (meters.for_topic(TopicId(1), "a"), meters.for_topic(TopicId(2), "a"));
+        let one = meters.for_topic(TopicId(1), "a");
+        let two = meters.for_topic(TopicId(2), "a");
         meters.account(Some(TopicId(1))).request(Kind::Put, 10);
         meters.account(Some(TopicId(2))).request(Kind::Get, 0);
         drop((one, two));

@@ -75,7 +75,8 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
                 return Ok(());
             };
             if self.writer.is_none() {
-                let (block_bytes, compression) = (self.config.block_size.0 as usize, self.config.compression);
+                let block_bytes = self.config.block_size.0 as usize;
+                let compression = self.config.compression;
                 let writer = ObjectWriter::new(job.attributes.clone(), job.closed, block_bytes, compression);
                 self.push(writer.begin());
                 self.writer = Some(writer);

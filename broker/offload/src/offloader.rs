@@ -97,7 +97,8 @@ impl Offloader {
         ledgers: Vec<(Job, S)>,
         record: &dyn TopicRecord,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
-        let (topic, count) = (ledgers[0].0.attributes.topic_id, ledgers.len() as u64);
+        let topic = ledgers[0].0.attributes.topic_id;
+        let count = ledgers.len() as u64;
         let measured = |(job, source)| (job, TimedSource { source, meters: &self.meters, topic });
         let first = &ledgers[0].0.attributes;
         let span = geminga_common::span!(
@@ -148,7 +149,8 @@ impl Offloader {
         let ids: Vec<_> = ledgers.iter().map(|(job, _)| job.attributes.ledger).collect();
         let attributes = &ledgers[0].0.attributes;
         let compound_first = (ids.len() > 1).then_some(attributes.ledger);
-        let (begun_ms, timeout) = (self.clock.wall_ms(), self.config.upload_timeout(length_of(&ledgers)));
+        let begun_ms = self.clock.wall_ms();
+        let timeout = self.config.upload_timeout(length_of(&ledgers));
         let key = key::object(&attributes.cluster, begun_ms, attributes.topic_id, attributes.ledger, id);
         let deadline =
             Deadline { mono: self.clock.mono() + timeout, wall_ms: begun_ms + timeout.as_millis() as u64 };
@@ -267,7 +269,8 @@ impl Offloader {
             (job.attributes.ledger, source.completed().map_or(job.closed, |it| it.closed), *object)
         };
         let written: Vec<_> = ledgers.iter().zip(objects).map(written).collect();
-        let (blobs, key) = (self.blobs.clone(), key.to_owned());
+        let blobs = self.blobs.clone();
+        let key = key.to_owned();
         let verified = self.pool.run(async move {
             match written[..] {
                 [(ledger, closed, object)] => verify::whole(&*blobs, &key, ledger, closed, &object).await,
@@ -309,7 +312,9 @@ impl Offloader {
         number: usize,
         bytes: Vec<Bytes>,
     ) -> Result<Part, OffloadError> {
-        let (blobs, key, upload) = (self.blobs.clone(), key.to_owned(), upload.clone());
+        let blobs = self.blobs.clone();
+        let key = key.to_owned();
+        let upload = upload.clone();
         let sent = self.pool.run(async move { blobs.part(&key, &upload, number, bytes).await });
         Ok(sent.await.map_err(ObjectError::from)??)
     }

@@ -23,7 +23,8 @@ impl PartBuffer {
 
     /// Removes and returns the first `bytes` bytes, or everything if there are fewer.
     pub(crate) fn take(&mut self, bytes: usize) -> Vec<Bytes> {
-        let (mut left, mut part) = (bytes.min(self.bytes), Vec::new());
+        let mut left = bytes.min(self.bytes);
+        let mut part = Vec::new();
         while left > 0
             && let Some(front) = self.pieces.front_mut()
         {

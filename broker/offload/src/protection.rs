@@ -57,7 +57,8 @@ pub async fn release(
     while let Some(page) = pages.next().await? {
         for stored in page {
             let own = keys.protection_of_key(&stored.key).filter(|it| it.1 == repository);
-            let (Some((topic, _)), old) = (own, decode(&stored.value)) else { continue };
+            let Some((topic, _)) = own else { continue };
+            let old = decode(&stored.value);
             let op = match needed.get(&topic) {
                 Some(first) if first <= old.start() => continue,
                 Some(first) => Op::put(&stored.key, encode(&(*first..=*old.end()))),

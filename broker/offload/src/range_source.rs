@@ -34,7 +34,8 @@ impl<'b> BufferedObject<'b> {
 
     fn buffered(&self, range: &Range<u64>) -> Option<Bytes> {
         let buffered = self.buffered.lock();
-        let (start, bytes) = (buffered.0, &buffered.1);
+        let start = buffered.0;
+        let bytes = &buffered.1;
         let within = start <= range.start && range.end <= start + bytes.len() as u64;
         within.then(|| bytes.slice((range.start - start) as usize..(range.end - start) as usize))
     }

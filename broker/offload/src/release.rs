@@ -93,7 +93,8 @@ pub fn is_store_failure(error: &ObjectError) -> bool {
 /// Formats an error for topic stats, with its error code exactly once at the start.
 #[must_use]
 pub fn reason(error: &ObjectError) -> String {
-    let (code, text) = (error.code().to_string(), error.to_string());
+    let code = error.code().to_string();
+    let text = error.to_string();
     if text.starts_with(&code) { text } else { format!("{code}: {text}") }
 }
 

@@ -136,7 +136,8 @@ impl OffloadState {
     /// The bytes are corrupt, or the state number is unknown.
     pub fn decode(bytes: &[u8]) -> Result<Self, StoredError> {
         let stored = StoredOffload::decode(bytes)?;
-        let (attempt, begun_ms) = (AttemptId(stored.attempt), stored.begun_ms);
+        let attempt = AttemptId(stored.attempt);
+        let begun_ms = stored.begun_ms;
         let shape = ObjectLayout {
             size: stored.size,
             footer_offset: stored.footer_offset,

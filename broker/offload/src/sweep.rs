@@ -40,10 +40,12 @@ pub async fn sweep(
     now_ms: u64,
 ) -> Result<SweepReport, MetaError> {
     let prefix = keys.object_garbage_prefix();
-    let (mut swept, mut after) = (SweepReport::default(), None::<String>);
+    let mut swept = SweepReport::default();
+    let mut after = None::<String>;
     // Whether each object store is this cluster's. Checked at most once, and only if there is something to
     // delete.
-    let (mut usable, mut protections) = (BTreeMap::new(), Protections::default());
+    let mut usable = BTreeMap::new();
+    let mut protections = Protections::default();
     if active(InjectedBug::RemoveUnlisted)
         && let Ok(blobs) = stores.get(StoreName::DEFAULT)
     {

@@ -110,7 +110,8 @@ async fn uploads_and_verification_run_on_the_low_priority_pool() {
 #[tokio::test]
 async fn a_topic_whose_upload_waits_for_others_says_so() {
     let config = Config { uploads_max: 1, ..Config::default() };
-    let (blobs, clock) = (Arc::new(SimBlobs::default()), SystemClock::shared());
+    let blobs = Arc::new(SimBlobs::default());
+    let clock = SystemClock::shared();
     let tier = Tier::over(blobs, config, "c", clock, Rng::seeded(1), &TaskGroup::new());
     let first = tier.offloader("public").acquire_slot(TopicId(1)).await;
     let mut second = std::pin::pin!(tier.offloader("public").acquire_slot(TopicId(2)));

@@ -178,7 +178,8 @@ impl Tier {
         let meters = Meters::new(clock.clone());
         let pool =
             LowPriorityPool::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
-        let (mut stores, mut guarded) = (Stores::default(), Vec::new());
+        let mut stores = Stores::default();
+        let mut guarded = Vec::new();
         let controller = Arc::<Controller>::default();
         for (name, config) in config.each_store() {
             let controller = if name == StoreName::DEFAULT { controller.clone() } else { Arc::default() };
@@ -193,7 +194,8 @@ impl Tier {
             guarded.push((name, store));
         }
         let disk = disk_cache(config, &clock, tasks, &pool).await;
-        let (rng, running) = (Rng::from_system(), (tasks.clone(), pool, disk));
+        let rng = Rng::from_system();
+        let running = (tasks.clone(), pool, disk);
         let tier = Self {
             guarded,
             controller,
@@ -254,7 +256,8 @@ impl Tier {
             in_flight_bytes: config.read_in_flight_max.0,
         };
         let store = |(name, config): (StoreName, Config)| {
-            let (blobs, rng) = (blobs.0[&name].clone(), Rng::seeded(rng.next_u64()));
+            let blobs = blobs.0[&name].clone();
+            let rng = Rng::seeded(rng.next_u64());
             let offloader = Offloader::new(
                 name,
                 blobs.clone(),
@@ -289,13 +292,14 @@ impl Tier {
         meta: &Arc<dyn MetadataStore>,
         tasks: &TaskGroup,
     ) -> Result<LogStore, OpenError> {
-        let (Store { config, blobs, .. }, meters) =
-            (&self.stores[&StoreName::DEFAULT], Meters::new(self.clock.clone()));
+        let Store { config, blobs, .. } = &self.stores[&StoreName::DEFAULT];
+        let meters = Meters::new(self.clock.clone());
         if self.guarded.is_empty() {
             return Ok(LogStore { blobs: blobs.clone(), pool: LowPriorityPool::inline(), meters });
         }
         let pool = LowPriorityPool::at_normal_priority(tasks, "write-ahead log", config.threads());
-        let (pool, counters) = (pool.map_err(OpenError::Threads)?, (&meters, self.meters.calls()));
+        let pool = pool.map_err(OpenError::Threads)?;
+        let counters = (&meters, self.meters.calls());
         let blobs = open_guarded(
             (StoreName::DEFAULT, config),
             &self.cluster,
@@ -455,7 +459,8 @@ impl Tier {
     /// need cluster level 7.
     #[must_use]
     pub fn plan_small(&self, tenant: &str, owner_epoch: OwnerEpoch) -> Option<Attempt> {
-        let (id, begun_ms) = (self.offloader(tenant).new_attempt_id(), self.clock.wall_ms());
+        let id = self.offloader(tenant).new_attempt_id();
+        let begun_ms = self.clock.wall_ms();
         let settled_ms = begun_ms + (self.config.small_timeout().as_secs() + self.config.settle_s) * 1000;
         Some(Attempt {
             id,

@@ -95,7 +95,8 @@ impl Unfinished {
         let Some(size) = size(&**blobs, &key).await? else { return Ok(abandon().collect()) };
         let mut damaged = None;
         if now_ms >= self.attempt.settled_ms {
-            let (this, blobs) = (self.clone(), blobs.clone());
+            let this = self.clone();
+            let blobs = blobs.clone();
             let taken_over = pool.run(async move { this.take_over(&*blobs, &key, size, now_ms).await });
             match taken_over.await.map_err(ObjectError::from)? {
                 Err(object @ (ObjectError::Format { .. } | ObjectError::Mismatch { .. })) => {
@@ -120,7 +121,8 @@ impl Unfinished {
         size: u64,
         now_ms: u64,
     ) -> Result<Vec<(LedgerId, Change)>, ObjectError> {
-        let (id, begun_ms) = (self.attempt.id, self.attempt.begun_ms);
+        let id = self.attempt.id;
+        let begun_ms = self.attempt.begun_ms;
         let named = ParsedKey { topic: self.topic, ledger: self.key_ledger(), attempt: id, begun_ms };
         let there = verify::discover(blobs, key, size, &named, self.attempt.store).await?;
         let mut changes = Vec::new();

@@ -75,7 +75,8 @@ async fn footer_from(
     ledger: LedgerId,
     object: &ObjectRef,
 ) -> Result<Footer, ObjectError> {
-    let (shape, base) = (&object.shape, object.base());
+    let shape = &object.shape;
+    let base = object.base();
     let tail = ranges.read(key, base + shape.footer_offset..base + shape.size).await?;
     footer_of(key, ledger, shape, &tail)
 }
@@ -118,7 +119,8 @@ pub async fn discover(
     let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
     let from = size.checked_sub(TRAILER_LEN as u64).ok_or_else(|| other("too short to be valid"))?;
     let last = blobs.range(key, from..size).await?;
-    let (attempt, begun_ms) = (named.attempt, named.begun_ms);
+    let attempt = named.attempt;
+    let begun_ms = named.begun_ms;
     let Some(end) = CompoundTrailer::open(&last).map_err(damaged)? else {
         let trailer = Trailer::open(&last).map_err(damaged)?;
         if trailer.object_length() != size {
@@ -227,9 +229,11 @@ async fn verify_blocks(
 ) -> Result<(), ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
-    let (footer, base) = (checked_footer(ranges, key, ledger, closed, object).await?, object.base());
+    let footer = checked_footer(ranges, key, ledger, closed, object).await?;
+    let base = object.base();
     check_header(&ranges.read(key, base..base + HEADER_LEN as u64).await?).map_err(damaged)?;
-    let (mut entries, mut length) = (0, 0);
+    let mut entries = 0;
+    let mut length = 0;
     for run in runs(&footer.rows, RUN_BYTES) {
         let rows = &footer.rows[run];
         let span = span(rows);

@@ -105,7 +105,8 @@ impl ObjectWriter {
     /// # Errors
     /// The entry is out of order.
     pub fn push(&mut self, sourced: &IndexedEntry) -> Result<Option<Bytes>, WriteError> {
-        let (entry, wanted) = (&sourced.entry, EntryId(self.footer.entries));
+        let entry = &sourced.entry;
+        let wanted = EntryId(self.footer.entries);
         if entry.id != wanted {
             return Err(WriteError::Order { got: entry.id, wanted });
         }
@@ -141,7 +142,8 @@ impl ObjectWriter {
     /// # Errors
     /// The entries written do not add up to the closed ledger.
     pub fn finish(mut self) -> Result<(Bytes, ObjectLayout), WriteError> {
-        let (entries, length) = (self.footer.entries, self.footer.length);
+        let entries = self.footer.entries;
+        let length = self.footer.length;
         let LedgerTotals { entries: entries_closed, length: length_closed } = self.closed;
         if (entries, length) != (entries_closed, length_closed) || entries == 0 {
             return Err(WriteError::End { entries, length, entries_closed, length_closed });

@@ -64,8 +64,10 @@ impl<C: Client> State<C> {
 
     /// Fails the requests that will not be repeated, and returns the pause before the next stream.
     fn disconnected(&mut self, key: &Key, started: Instant) -> Duration {
-        let (error, now) = (self.requests.closed.take().unwrap_or_else(|| self.lost()), Instant::now());
-        (self.generation, self.early) = (self.generation + 1, Vec::new());
+        let error = self.requests.closed.take().unwrap_or_else(|| self.lost());
+        let now = Instant::now();
+        self.generation = self.generation + 1;
+        self.early = Vec::new();
         let Self { client, requests, .. } = self;
         requests.is_flowing = false;
         requests.sender.take().inspect(Sender::close);
@@ -155,7 +157,8 @@ impl<C: Client> Shared<C> {
 
     async fn follow(self: &Arc<Self>) {
         loop {
-            let (started, notices) = (Instant::now(), self.notices());
+            let started = Instant::now();
+            let notices = self.notices();
             let closed_by_owner = notices.flow().closed.clone();
             if self.connect(notices).boxed().await {
                 self.wait_until_closed().await;
@@ -172,7 +175,8 @@ impl<C: Client> Shared<C> {
     }
 
     fn notices(self: &Arc<Self>) -> Sender<Notice<C>> {
-        let (this, generation) = (Arc::downgrade(self), self.state.lock().generation);
+        let this = Arc::downgrade(self);
+        let generation = self.state.lock().generation;
         Sender::new(move |notice| {
             let Some(this) = this.upgrade() else { return };
             let mut state = this.state.lock();
@@ -205,12 +209,14 @@ impl<C: Client> Shared<C> {
         // The last id is compared at intervals, because a timer for each request would be expensive.
         const CHECKS: u32 = 4;
         let interval = self.state.lock().client.idle_timeout().map_or(Duration::MAX, |limit| limit / CHECKS);
-        let (mut last_id, mut idle_checks) = (0, 0);
+        let mut last_id = 0;
+        let mut idle_checks = 0;
         while !self.state.lock().must_close() {
             if timeout(interval, self.changed.notified()).await.is_err() {
                 let requests = &mut self.state.lock().requests;
                 let is_idle = requests.pending.is_empty() && requests.last_id == last_id;
-                (last_id, idle_checks) = (requests.last_id, if is_idle { idle_checks + 1 } else { 0 });
+                last_id = requests.last_id;
+                idle_checks = if is_idle { idle_checks + 1 } else { 0 };
                 if idle_checks == CHECKS {
                     requests.is_flowing = false;
                     return;

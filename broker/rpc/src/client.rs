@@ -73,7 +73,8 @@ impl Link {
         request: &[u8],
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let (route, deadline) = (self.pool.route(address, service), Instant::now() + timeout);
+        let route = self.pool.route(address, service);
+        let deadline = Instant::now() + timeout;
         let _permit =
             timeout_at(deadline, route.permits.acquire()).await.map_err(|_| CallError::connect_timeout())?;
         let mut stream = match route.take() {
@@ -109,7 +110,8 @@ impl Link {
         address: &str,
         header: &[u8],
     ) -> Result<Stream, CallError> {
-        let (route, deadline) = (self.pool.route(address, service), Instant::now() + CONNECT_TIMEOUT);
+        let route = self.pool.route(address, service);
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
         // The permit covers only the handshake, so that many reconnecting clients do not fill the peer's port.
         let _permit =
             timeout_at(deadline, route.permits.acquire()).await.map_err(|_| CallError::connect_timeout())?;

@@ -60,7 +60,8 @@ impl Relayed {
         cx: &mut Context<'_>,
         operation: impl FnOnce(Pin<&mut PeerStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let (result, departure) = (operation(Pin::new(&mut self.stream), cx), self.departure.get_mut());
+        let result = operation(Pin::new(&mut self.stream), cx);
+        let departure = self.departure.get_mut();
         if result.is_ready() {
             return result;
         } else if !departure.is_terminated() {

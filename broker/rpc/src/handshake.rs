@@ -108,7 +108,8 @@ impl Identity {
             Some(tls) => tls.connector.connect(host, socket).await?,
             None => Stream::Plain(socket),
         };
-        let (cluster, address) = (self.cluster.clone(), address.to_owned());
+        let cluster = self.cluster.clone();
+        let address = address.to_owned();
         let hello = serde_json::to_vec(&Hello { cluster, address, service, nonce: random() })?;
         frame::write(&mut stream, &hello).await?;
         let answer = frame::read(&mut stream, HANDSHAKE_FRAME_MAX).await?;

@@ -85,7 +85,8 @@ impl Format {
             return serde_json::from_slice(&layout.take_json(frame)?).ok();
         }
         let mut rest = &frame[..];
-        let (message, used) = (decode(MESSAGE, &mut rest), frame.len() - rest.len());
+        let message = decode(MESSAGE, &mut rest);
+        let used = frame.len() - rest.len();
         frame.advance(used);
         message
     }
@@ -98,7 +99,8 @@ impl Format {
 
 fn take_bytes(tag: u32, frame: &mut Bytes) -> Option<Bytes> {
     let mut rest = &frame[..];
-    let (bytes, used) = (frame.slice_ref(decode(tag, &mut rest)?), frame.len() - rest.len());
+    let bytes = frame.slice_ref(decode(tag, &mut rest)?);
+    let used = frame.len() - rest.len();
     frame.advance(used);
     Some(bytes)
 }
@@ -122,7 +124,8 @@ impl<T: Message> Wire for T {
     }
 
     fn parse(format: Format, mut frame: Bytes) -> Option<Self> {
-        let (mut message, mut is_complete) = (format.take::<T>(&mut frame)?, true);
+        let mut message = format.take::<T>(&mut frame)?;
+        let mut is_complete = true;
         message.payloads(&mut |payload| match format.take_payload(&mut frame) {
             Some(bytes) => *payload = bytes,
             None => is_complete = false,

@@ -145,7 +145,8 @@ impl Rpc {
     ) {
         let target = Arc::downgrade(target);
         let handler = move |it: Arrival| {
-            let ((request, body), [_, format]) = (it.message()?, formats(Q::KIND, it.is_legacy));
+            let (request, body) = it.message()?;
+            let [_, format] = formats(Q::KIND, it.is_legacy);
             Some(
                 answer(target.upgrade()?, request, Incoming { caller: it.header.caller, body, format })
                     .boxed(),
@@ -170,7 +171,8 @@ impl Rpc {
         });
         let local = Arc::new(attach.clone());
         let accept = move |it: Arrival| {
-            let ((open, _), [incoming, outgoing]) = (it.message()?, formats(O::KIND, it.is_legacy));
+            let (open, _) = it.message()?;
+            let [incoming, outgoing] = formats(O::KIND, it.is_legacy);
             let (outbox, notices) = Outbox::new(outgoing);
             let commands = attach((it.header.caller, open, notices))?;
             Some(commands.map(move |to| Remote::new(outbox, incoming, O::KEEPS_PAYLOADS, to)).boxed())
@@ -218,8 +220,10 @@ impl Rpc {
     /// Serves a connection from the link. If it opens a stream, this runs until that stream ends.
     pub async fn accept(&self, service: Service, first: Bytes, mut stream: PeerStream) -> Option<()> {
         let mut arrival = Arrival::parse(service, first)?;
-        let (Header { kind, stream: id, resumes, .. }, is_legacy) = (&arrival.header, arrival.is_legacy);
-        let (kind, id) = (*kind, *id);
+        let Header { kind, stream: id, resumes, .. } = &arrival.header;
+        let is_legacy = arrival.is_legacy;
+        let kind = *kind;
+        let id = *id;
         if *resumes {
             let known = self.accepted.lock().get(&id).cloned();
             let Some(known) = known else { return remote::refuse(stream).map(Some).await };
@@ -286,7 +290,8 @@ impl Rpc {
         body: &[u8],
         timeout: Duration,
     ) -> Result<(A, Bytes), CallError> {
-        let (header, is_legacy) = (Header::new(Q::KIND, caller), self.members.has_legacy_brokers());
+        let header = Header::new(Q::KIND, caller);
+        let is_legacy = self.members.has_legacy_brokers();
         let frame = if is_legacy {
             legacy::opening(&header, request, body).1
         } else {
@@ -343,7 +348,8 @@ impl Rpc {
             return Ok(commands.ok_or_else(unregistered)?.await);
         };
         let (address, process) = self.members.find(&broker).ok_or_else(unregistered)?;
-        let (this, is_legacy) = (self.clone(), self.members.has_legacy_brokers());
+        let this = self.clone();
+        let is_legacy = self.members.has_legacy_brokers();
         let stream = (self.process, self.streams_opened.fetch_add(1, Relaxed) + 1);
         let header = Header { stream, ..Header::new(O::KIND, caller) };
         let first = self.dial(&address, &header, &open, is_legacy).await?;
@@ -365,7 +371,8 @@ impl Rpc {
         header: Header,
         peer: (String, u64),
     ) {
-        let (tasks, header) = (self.tasks.clone(), Header { resumes: true, ..header });
+        let tasks = self.tasks.clone();
+        let header = Header { resumes: true, ..header };
         let run = async move {
             let reconnect = || self.dial(&peer.0, &header, &(), false).boxed();
             let carry = Box::pin(remote.run_caller(first, (&*self.members, peer.1), reconnect));

@@ -221,7 +221,8 @@ impl Remote {
     }
 
     async fn write(&self, mut writer: WriteHalf<PeerStream>) -> io::Result<()> {
-        let (legacy, repeated) = (self.format.0, self.progress.lock().unconfirmed.clone());
+        let legacy = self.format.0;
+        let repeated = self.progress.lock().unconfirmed.clone();
         for frames in repeated.into_iter().filter(|_| !active(InjectedBug::FramesNotRepeated)) {
             writer.write_all(&frames).await?;
         }
@@ -246,8 +247,10 @@ impl Remote {
 
     /// Returns the new frames, whether nothing follows them, and whether credit is due.
     fn take_work(&self) -> (Bytes, bool, bool) {
-        let (mut progress, mut queued) = (self.progress.lock(), self.outbox.frames.lock());
-        let (frames, is_ended) = (Bytes::from(std::mem::take(&mut queued.0)), queued.1);
+        let mut progress = self.progress.lock();
+        let mut queued = self.outbox.frames.lock();
+        let frames = Bytes::from(std::mem::take(&mut queued.0));
+        let is_ended = queued.1;
         drop(queued);
         if self.format.0.is_some() {
             self.outbox.flow.release(frames.len());
@@ -258,7 +261,8 @@ impl Remote {
     }
 
     async fn read(&self, mut reader: ReadHalf<PeerStream>) -> io::Result<()> {
-        let (legacy, mut input) = (self.format.0, BytesMut::new());
+        let legacy = self.format.0;
+        let mut input = BytesMut::new();
         let silence_max = legacy.map_or(SILENCE_MAX, |layout| layout.keepalive().1);
         loop {
             if input.capacity() - input.len() < READ_BYTES / 16 {
@@ -277,7 +281,8 @@ impl Remote {
     }
 
     fn receive(&self, input: &mut BytesMut) -> io::Result<()> {
-        let (mut progress, has_signals) = (self.progress.lock(), self.format.0.is_none());
+        let mut progress = self.progress.lock();
+        let has_signals = self.format.0.is_none();
         let before = progress.received;
         while let Some(frame) = take_frame(self.format, input) {
             let size = if has_signals { 4 + frame.len() as u64 } else { 0 };

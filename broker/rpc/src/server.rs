@@ -45,13 +45,15 @@ pub fn serve(
 ) {
     let identity = link.identity.clone();
     let server = Arc::new(Server { identity, handler, clock, failure_log: LogLimiter::default() });
-    let (limiter, connections) = (ConnectionLimiter::new("link", handshakes_max), tasks.clone());
+    let limiter = ConnectionLimiter::new("link", handshakes_max);
+    let connections = tasks.clone();
     tasks.spawn("link listener", OnFailure::StopProcess, async move {
         let stop = connections.token();
         while let Some((socket, address, permit)) =
             stop.run_until_cancelled(limiter.accept(&listener, &*server.clock)).await
         {
-            let (server, stop) = (server.clone(), stop.clone());
+            let server = server.clone();
+            let stop = stop.clone();
             connections.spawn(format!("link from {address}"), OnFailure::Log, async move {
                 stop.run_until_cancelled(server.connection(socket, address, permit)).await;
             });

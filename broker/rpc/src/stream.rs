@@ -170,7 +170,8 @@ pub struct Stream<Out, In> {
 impl<Out, In: Wire> Stream<Out, In> {
     /// Also returns the sender of the other end, which has credit while fewer than `limit` bytes are unread.
     pub(crate) fn new(sender: Sender<Out>, limit: usize) -> (Self, Sender<In>) {
-        let (mailbox, flow) = (Mailbox::default(), Flow::new(limit));
+        let mailbox = Mailbox::default();
+        let flow = Flow::new(limit);
         let stream = Self { sender, mailbox: mailbox.clone(), taken: VecDeque::new(), flow: flow.clone() };
         let charge = move |mut message: In| {
             let mut size = size_of::<In>();

@@ -65,7 +65,8 @@ impl Peer {
         let address = reserved.local_addr().unwrap().to_string();
         let listener = bound_socket(&address).listen(128).unwrap();
         let identity = Identity { cluster: "c1".to_owned(), address, secret: new_secret().await, tls };
-        let (handler, tasks) = (Arc::new(Echo::default()), TaskGroup::new());
+        let handler = Arc::new(Echo::default());
+        let tasks = TaskGroup::new();
         serve(&Link::new(identity.clone()), listener, handler.clone(), 64, SystemClock::shared(), &tasks);
         Self { identity, handler, tasks, _reserved: reserved }
     }
@@ -80,10 +81,12 @@ impl Peer {
 }
 
 fn tls_of(dir: &Path, name: &str, trusted: &Authority, own: Issued) -> Option<LinkTls> {
-    let (ca, pair) = (dir.join(format!("{name}.ca")), dir.join(name));
+    let ca = dir.join(format!("{name}.ca"));
+    let pair = dir.join(name);
     std::fs::write(&ca, trusted.cert()).unwrap();
     std::fs::write(&pair, own.cert + &own.key).unwrap();
-    let (cluster_cert_file, cluster_key_file) = (pair.clone(), pair);
+    let cluster_cert_file = pair.clone();
+    let cluster_key_file = pair;
     LinkTls::load(&Settings {
         cluster_ca_file: ca,
         cluster_cert_file,
@@ -95,7 +98,8 @@ fn tls_of(dir: &Path, name: &str, trusted: &Authority, own: Issued) -> Option<Li
 
 #[tokio::test]
 async fn brokers_that_start_together_get_the_same_secret() {
-    let (store, keys) = (MemoryStore::new(SystemClock::shared()), Keys::new("c1"));
+    let store = MemoryStore::new(SystemClock::shared());
+    let keys = Keys::new("c1");
     let (first, second) = tokio::join!(Secret::load(&store, &keys), Secret::load(&store, &keys));
     let signature = first.unwrap().sign(b"m");
     assert!(second.unwrap().verifies(b"m", &signature));
@@ -104,15 +108,17 @@ async fn brokers_that_start_together_get_the_same_secret() {
 
 #[tokio::test]
 async fn requests_and_streams_pass_with_and_without_tls() {
-    let (dir, ca) = (tempfile::tempdir().unwrap(), Authority::new("cluster", SystemTime::now()).unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new("cluster", SystemTime::now()).unwrap();
     for tls in [None, tls_of(dir.path(), "node", &ca, ca.node("node", &["127.0.0.1"]).unwrap())] {
         let peer = Peer::start(tls).await;
-        let (link, address) = (Link::new(peer.identity.clone()), &peer.identity.address);
+        let link = Link::new(peer.identity.clone());
+        let address = &peer.identity.address;
         for request in [vec![], vec![7; 3 << 20], vec![1]] {
             assert!(link.request(Service::Admin, address, &request, TIMEOUT).await.unwrap() == request);
         }
-        let (mut stream, mut echo) =
-            (link.open_stream(Service::Relay, address, b"head ").await.unwrap(), [0; 9]);
+        let mut stream = link.open_stream(Service::Relay, address, b"head ").await.unwrap();
+        let mut echo = [0; 9];
         stream.write_all(b"body").await.unwrap();
         stream.flush().await.unwrap();
         stream.read_exact(&mut echo).await.unwrap();
@@ -141,7 +147,8 @@ async fn a_peer_of_another_cluster_or_without_the_secret_is_refused() {
 #[tokio::test]
 async fn a_client_that_returns_the_servers_proof_is_disconnected() {
     let peer = Peer::start(None).await;
-    let (address, nonce) = (&peer.identity.address, [0u8; 32]);
+    let address = &peer.identity.address;
+    let nonce = [0u8; 32];
     let hello =
         serde_json::json!({ "cluster": "c1", "address": address, "service": "admin", "nonce": nonce });
     let mut socket = TcpStream::connect(address).await.unwrap();
@@ -172,8 +179,10 @@ async fn with_tls_only_a_certificate_of_the_cluster_ca_gets_in() {
 #[tokio::test]
 async fn only_a_closed_port_is_reported_as_refused() {
     let peer = Peer::start(None).await;
-    let (control, address) = (Link::new(peer.identity.clone()), &peer.identity.address);
-    let (silent, short) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Duration::from_millis(50));
+    let control = Link::new(peer.identity.clone());
+    let address = &peer.identity.address;
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let short = Duration::from_millis(50);
     for address in [&silent.local_addr().unwrap().to_string(), address, "no port"] {
         let result = control.call(Service::Control, address, "hang".into(), short).await;
         assert!(
@@ -195,7 +204,8 @@ async fn only_a_closed_port_is_reported_as_refused() {
 #[tokio::test]
 async fn control_requests_do_not_wait_for_other_requests() {
     let peer = Peer::start(None).await;
-    let (link, address) = (Link::new(peer.identity.clone()), &peer.identity.address);
+    let link = Link::new(peer.identity.clone());
+    let address = &peer.identity.address;
     let services = std::iter::repeat_n(Service::Admin, 100).chain([Service::Control]);
     let stuck = services.map(|service| link.request(service, address, b"hang", 2 * TIMEOUT));
     let ping = async {

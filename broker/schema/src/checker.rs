@@ -59,7 +59,8 @@ impl Checker {
         if self.compared_bytes > COMPARED_BYTES_MAX {
             return Err(SchemaError::TooComplex);
         }
-        let (shared, StoredSchema { version, schema }) = (self.shared.clone(), stored);
+        let shared = self.shared.clone();
+        let StoredSchema { version, schema } = stored;
         let check = move || match Definition::parse(&schema) {
             Ok(stored) => shared.definition.check(&stored, rule, &mut shared.budget.lock()),
             // As in Pulsar, any JSON schema may replace one in an unknown format.

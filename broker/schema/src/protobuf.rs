@@ -39,8 +39,8 @@ impl Envelope {
 
 /// The root message of a definition, linked with the types that it uses.
 pub(crate) fn root_descriptor(data: &[u8]) -> Result<MessageDescriptor, String> {
-    let (name, pool) =
-        (root_message(data)?, DescriptorPool::decode(&Envelope::parse(data)?.1[..]).map_err(excerpt)?);
+    let name = root_message(data)?;
+    let pool = DescriptorPool::decode(&Envelope::parse(data)?.1[..]).map_err(excerpt)?;
     pool.get_message_by_name(&name).ok_or_else(|| format!("it has no message '{}'", excerpt(name)))
 }
 

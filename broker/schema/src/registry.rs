@@ -244,7 +244,8 @@ impl SchemaRegistry {
             let kind =
                 ValueType::of(&schema).map_err(|reason| SchemaError::Invalid(schema.schema_type, reason))?;
             let kind = kind.ok_or(SchemaError::UnknownType(schema.schema_type.0))?;
-            let (mut values, mut bytes) = (Vec::new(), 0);
+            let mut values = Vec::new();
+            let mut bytes = 0;
             for text in texts {
                 let value = if bytes < ENCODED_BYTES_MAX {
                     kind.encode(&text)

@@ -98,7 +98,8 @@ impl Store {
         topic: &TopicName,
         head: &Head,
     ) -> Result<Vec<(String, Bytes)>, SchemaError> {
-        let (mut records, shared) = (Vec::new(), self.keys.schema(topic).len());
+        let mut records = Vec::new();
+        let shared = self.keys.schema(topic).len();
         for (version, _) in &head.live {
             let key = self.version_key(topic, SchemaVersion(*version));
             let record = self.metadata.get(&key).await?.ok_or(SchemaError::Conflict)?;

@@ -96,10 +96,13 @@ async fn each_strategy_accepts_its_changes() {
         (["a", "aB"], "ab", "+-+-+++-", "+-+-+++-"),
         (["ab", "aB"], "a", "+-+++-+-", "+-+++++-"),
     ] {
-        let (mut producers, mut tests, mut consumers) = (String::new(), String::new(), String::new());
+        let mut producers = String::new();
+        let mut tests = String::new();
+        let mut consumers = String::new();
         let mark = |is_accepted| if is_accepted { '+' } else { '-' };
         for strategy in STRATEGIES {
-            let (it, new) = (Fixture::with(&stored.map(avro)).await, avro(new));
+            let it = Fixture::with(&stored.map(avro)).await;
+            let new = avro(new);
             tests.push(mark(it.registry.test(&it.topic, &new, strategy).await.is_ok()));
             consumers.push(mark(it.registry.check_consumer(&it.topic, &new, strategy).await.is_ok()));
             producers.push(mark(it.put(&new, strategy).await == Ok(2)));
@@ -129,7 +132,8 @@ async fn an_equivalent_schema_keeps_its_version_and_partitions_share_it() {
     let it = Fixture::with(&[avro("a"), avro("aB")]).await;
     let spaced =
         r#"{ "name": "R", "doc": "d", "type": "record", "fields": [ {"type": "int", "name": "a"} ] }"#;
-    let (spaced, partition) = (schema(SchemaType::AVRO, spaced), it.topic.partition(3));
+    let spaced = schema(SchemaType::AVRO, spaced);
+    let partition = it.topic.partition(3);
     let found = it.registry.get_or_create(&partition, &spaced, AlwaysIncompatible, false).await;
     assert_eq!(found.unwrap(), SchemaVersion(0));
     assert_eq!(it.registry.latest(&partition).await.unwrap().unwrap().schema, avro("aB"));

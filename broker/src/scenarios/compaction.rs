@@ -31,7 +31,8 @@ impl Workbench {
 
     /// Reads up to the last message id, as a table view does.
     pub(super) async fn read_view(&self) -> Vec<Pair> {
-        let (reader, mut messages) = (self.view_consumer("reader", false).await, Vec::new());
+        let reader = self.view_consumer("reader", false).await;
+        let mut messages = Vec::new();
         let last = last_message(&reader).await.position;
         let mut position = None;
         while position < last {
@@ -68,12 +69,14 @@ fn singles(messages: &[(&str, &str)]) -> Vec<NewEntry> {
 
 #[tokio::test]
 async fn the_view_has_the_latest_value_of_each_key_through_crashes() {
-    let (bench, mut rng, mut expected) =
-        (Workbench::for_compaction().await, Rng::seeded(1), Vec::<Pair>::new());
+    let bench = Workbench::for_compaction().await;
+    let mut rng = Rng::seeded(1);
+    let mut expected = Vec::<Pair>::new();
     for round in 0..12 {
         let mut entries = Vec::new();
         for nth in 0..rng.below(40) {
-            let (size, compression) = (1 + rng.below(4), Some(rng.below(5) as i32));
+            let size = 1 + rng.below(4);
+            let compression = Some(rng.below(5) as i32);
             // Large values spread the view over several blocks.
             let value =
                 |rng: &mut Rng| format!("{round}.{nth}.").repeat([0, 1, 1, 3000][rng.below(4) as usize]);

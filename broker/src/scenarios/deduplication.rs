@@ -24,7 +24,8 @@ async fn submit(producer: &Producer, sends: impl IntoIterator<Item = MessageMeta
 
 /// Whether each send was stored.
 async fn send((client, producer): &(Arc<Recorder>, Producer), sends: Vec<MessageMetadata>) -> Vec<bool> {
-    let (ids, mut stored): (Vec<_>, _) = (sends.iter().map(|it| it.sequence_id).collect(), Vec::new());
+    let ids: Vec<_> = sends.iter().map(|it| it.sequence_id).collect();
+    let mut stored = Vec::new();
     submit(producer, sends).await;
     for id in ids {
         stored.push(match client.next().await {
@@ -56,7 +57,8 @@ async fn repeated_sends_are_answered_in_order_and_stored_once() {
 async fn the_state_survives_crashes_and_trimming() {
     let bench = start().await;
     for round in 0..6 {
-        let (producer, first) = (bench.producer("p").await, 10 * round);
+        let producer = bench.producer("p").await;
+        let first = 10 * round;
         assert_eq!(producer.1.last_sequence_id, (first as i64).checked_sub(1).filter(|last| *last >= 0));
         let stored = send(&producer, (0..first + 10).map(metadata).collect()).await;
         assert_eq!(stored, (0..first + 10).map(|id| id >= first).collect::<Vec<_>>());
@@ -85,7 +87,8 @@ async fn a_chunked_message_continues_after_a_crash() {
 #[tokio::test]
 async fn a_duplicate_is_not_confirmed_before_its_original_is_durable() {
     let bench = start().await;
-    let (producer, bookie) = (bench.producer("p").await, bench.cluster.bookies.refs()[0].id.clone());
+    let producer = bench.producer("p").await;
+    let bookie = bench.cluster.bookies.refs()[0].id.clone();
     bench.cluster.bookies.faults(&bookie, |faults| faults.hold_answers = true);
     submit(&producer.1, [metadata(0)]).await;
     submit(&producer.1, [metadata(0)]).await;

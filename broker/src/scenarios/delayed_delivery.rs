@@ -22,7 +22,9 @@ type Schedule = BTreeMap<Position, u64>;
 async fn with_delayed(kind: SubscriptionType) -> (Workbench, Schedule) {
     let bench = Workbench::start(Config { delay_buffer_entries: 16, ..Config::default() }).await;
     bench.subscribe("s", kind, |_| {}).await.unwrap().consumer.close(None);
-    let (mut rng, now_ms, mut schedule) = (Rng::seeded(1), bench.cluster.clock.wall_ms(), Schedule::new());
+    let mut rng = Rng::seeded(1);
+    let now_ms = bench.cluster.clock.wall_ms();
+    let mut schedule = Schedule::new();
     for _ in 0..20 {
         let due = |nth| if nth == 7 { 0 } else { now_ms + (1 + rng.below(6)) * HOUR_MS };
         let times: Vec<u64> = (0..18).map(due).collect();
@@ -110,7 +112,8 @@ async fn delayed_entries_are_listed_in_order_and_can_be_cancelled() {
     let name = || SubscriptionName::parse("s").unwrap();
     let cancel =
         async |at| bench.topic().await.admin(|reply| AdminRequest::CancelDelayed(name(), at, reply)).await;
-    let (cancelled, plain) = (schedule.pop_first().unwrap().0, *schedule.keys().nth(6).unwrap());
+    let cancelled = schedule.pop_first().unwrap().0;
+    let plain = *schedule.keys().nth(6).unwrap();
     assert_eq!(
         [cancel(cancelled).await, cancel(cancelled).await, cancel(plain).await],
         [Ok(true), Ok(false), Ok(false)]

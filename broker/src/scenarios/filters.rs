@@ -28,8 +28,8 @@ async fn only_matching_messages_are_delivered_and_the_others_leave_no_backlog() 
         let bench = Workbench::start(Config::default()).await;
         subscribe(&bench, kind, "value % 3 = 0 OR __key__ = 'k4'").await.unwrap();
         bench.crash().await;
-        let (messages, mut entries): (Vec<_>, _) =
-            ((0..60).map(|n| pair(&format!("k{n}"), n)).collect(), Vec::new());
+        let messages: Vec<_> = (0..60).map(|n| pair(&format!("k{n}"), n)).collect();
+        let mut entries = Vec::new();
         for (part, size) in messages.chunks(20).zip([1, 2, 10]) {
             let compression = Some(size as i32 % 5);
             entries.extend(
@@ -41,7 +41,8 @@ async fn only_matching_messages_are_delivered_and_the_others_leave_no_backlog() 
         entries.push(raw_entry(&malformed, b"not a batch"));
         let last = bench.publish(entries).await.pop().unwrap();
         // The filter is stored, so this consumer need not name it.
-        let (subscriber, mut received) = (bench.subscribe("s", kind, |_| {}).await.unwrap(), Vec::new());
+        let subscriber = bench.subscribe("s", kind, |_| {}).await.unwrap();
+        let mut received = Vec::new();
         loop {
             let (position, payload, _) = subscriber.next().await;
             subscriber.ack(position).await;

@@ -22,7 +22,8 @@ async fn the_health_check_fails_while_a_message_cannot_be_stored() {
         fault(&server, false);
         server.admin.health().await.unwrap();
     }
-    let (metadata, keys) = (&server.metadata, Keys::new("standalone"));
+    let metadata = &server.metadata;
+    let keys = Keys::new("standalone");
     for prefix in [keys.ledgers_prefix(), keys.tombstones_prefix(), keys.all_topics_prefix()] {
         eventually(&prefix, async || metadata.list(&prefix, None, 10).await.unwrap().is_empty()).await;
     }

@@ -24,7 +24,8 @@ use geminga_proto::pulsar::{EncryptionKeys, MessageMetadata};
 const PRODUCER: u64 = 8;
 
 fn header(messages: usize) -> Header {
-    let (messages, first_index) = (messages as u32, MessageIndex(0));
+    let messages = messages as u32;
+    let first_index = MessageIndex(0);
     Header { kind: Kind::KafkaBatch, messages, first_index, timestamp_ms: 1, bytes_before: 0 }
 }
 
@@ -32,7 +33,8 @@ fn header(messages: usize) -> Header {
 fn batch(records: &[(&str, &str, u64)]) -> NewBatch {
     let mut encoder = KafkaFormat.encoder(&header(records.len()));
     for (nth, (key, value, time_ms)) in (0..).zip(records) {
-        let (key, value) = (Some(key.as_bytes()), Some(value.as_bytes()).filter(|value| !value.is_empty()));
+        let key = Some(key.as_bytes());
+        let value = Some(value.as_bytes()).filter(|value| !value.is_empty());
         encoder.push(&Record { nth, key, value, headers: &[], time_ms: Some(*time_ms) });
     }
     NewBatch {
@@ -91,14 +93,15 @@ async fn reader(bench: &Workbench) -> LogReader {
 
 /// The messages from an index to the end, as `index=value`.
 async fn read(bench: &Workbench, mut from: u64, committed_only: bool) -> Result<String, TopicError> {
-    let (mut reader, mut found) = (reader(bench).await, Vec::new());
+    let mut reader = reader(bench).await;
+    let mut found = Vec::new();
     while from < reader.bounds().await?.limit(committed_only) {
         let query = LogQuery { from, bytes_max: 300, committed_only, prefers_compacted: true };
         let read = reader.read(query, Kind::KafkaBatch).await?;
         for entry in &read.entries {
             let mut add = |record: &Record<'_>| {
-                let (index, value) =
-                    (entry.indexes().start + u64::from(record.nth), record.value.unwrap_or_default());
+                let index = entry.indexes().start + u64::from(record.nth);
+                let value = record.value.unwrap_or_default();
                 found.extend((index >= from).then(|| format!("{index}={}", String::from_utf8_lossy(value))));
             };
             KafkaFormat.decode(&entry.entry.payload, 0, &mut add).unwrap();
@@ -153,7 +156,8 @@ async fn no_reader_sees_an_expiry_that_a_crash_could_undo() {
     updated.await.unwrap();
     let old = MessageMetadata { publish_time: bench.cluster.clock.wall_ms() - 5000, ..Default::default() };
     bench.publish(vec![entry(&[pair("", "old")], old)]).await;
-    let (reader, bookies) = (reader(&bench).await, &bench.cluster.bookies);
+    let reader = reader(&bench).await;
+    let bookies = &bench.cluster.bookies;
     bookies.stepping(true);
     let during_the_write = async {
         eventually("the log start is being written", async || {
@@ -175,16 +179,18 @@ async fn no_reader_sees_an_expiry_that_a_crash_could_undo() {
 
 #[tokio::test]
 async fn the_duplicate_of_a_batch_that_fails_is_not_confirmed() {
-    let (server, name) = (Server::start().await, super::topic());
+    let server = Server::start().await;
+    let name = super::topic();
     let ops = vec![cluster_level::set_to_supported(&Keys::new("standalone"))];
     server.metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
-    let (logs, loaded) = (Logs(&server.session), server.admin.0.topic_or_auto_create(&name).await.unwrap());
+    let logs = Logs(&server.session);
+    let loaded = server.admin.0.topic_or_auto_create(&name).await.unwrap();
     logs.appender(&name, Recorder::new()).await.unwrap();
     loaded.unload().await;
     server.switches.no_bookies.store(true, SeqCst);
     let appender = logs.appender(&name, Recorder::new()).await.unwrap();
-    let (original, duplicate) =
-        (queue(&appender, numbered(0, false)).await, queue(&appender, numbered(0, false)).await);
+    let original = queue(&appender, numbered(0, false)).await;
+    let duplicate = queue(&appender, numbered(0, false)).await;
     assert_eq!((original.await, duplicate.await), (Err(TopicError::NotReady), Err(TopicError::NotReady)));
     server.switches.no_bookies.store(false, SeqCst);
     let appender = logs.appender(&name, Recorder::new()).await.unwrap();
@@ -194,7 +200,8 @@ async fn the_duplicate_of_a_batch_that_fails_is_not_confirmed() {
 
 #[tokio::test]
 async fn unordered_times_are_found_and_a_truncation_lasts() {
-    let (bench, mut rng) = (start(-1).await, Rng::seeded(1));
+    let bench = start(-1).await;
+    let mut rng = Rng::seeded(1);
     let times: Vec<_> = (0..60).map(|n| n + rng.below(30)).collect();
     for two in times.chunks(2) {
         append(&bench, batch(&[("k", "v", two[0]), ("k", "v", two[1])])).await.unwrap();
@@ -226,7 +233,8 @@ impl Coordinator for Decider {
 
 #[tokio::test]
 async fn an_abort_after_a_crash_hides_only_the_producers_latest_transaction() {
-    let (bench, name) = (start(-1).await, topic("t"));
+    let bench = start(-1).await;
+    let name = topic("t");
     let table = StateTable::register(&bench.server.core, Table::KafkaTransactions, |shard, _| {
         Ok(Arc::new(Decider(shard)))
     });
@@ -289,11 +297,13 @@ async fn an_entry_that_cannot_be_converted_is_set_aside() {
 
 #[test]
 fn binary_keys_headers_and_null_values_survive_the_pulsar_format() {
-    let (headers, large) = ([("binary", Some(&b"\xfe"[..])), ("text.b64", Some(b"YQ=="))], vec![1; 2 << 20]);
+    let headers = [("binary", Some(&b"\xfe"[..])), ("text.b64", Some(b"YQ=="))];
+    let large = vec![1; 2 << 20];
     for (nth, messages, value) in [(0, 1, None), (1, 3, None), (0, 1, Some(&large[..])), (1, 2, Some(&large))]
     {
         let record = Record { nth, key: Some(b"\xff\0"), value, headers: &headers, time_ms: Some(77) };
-        let (mut encoder, mut matches) = (PulsarFormat.encoder(&header(messages)), Vec::new());
+        let mut encoder = PulsarFormat.encoder(&header(messages));
+        let mut matches = Vec::new();
         encoder.push(&record);
         let (payload, _) = encoder.finish().unwrap();
         PulsarFormat

@@ -101,11 +101,13 @@ struct Server {
 
 impl Server {
     async fn start() -> Self {
-        let (tasks, bookies, switches) =
-            (TaskGroup::new(), MemoryBookies::new(1), Arc::<Switches>::default());
+        let tasks = TaskGroup::new();
+        let bookies = MemoryBookies::new(1);
+        let switches = Arc::<Switches>::default();
         let inner = MemoryStore::new(SystemClock::shared());
         let metadata: Arc<dyn MetadataStore> = Arc::new(FailingStore { inner, switches: switches.clone() });
-        let (all, switch) = (bookies.refs(), switches.clone());
+        let all = bookies.refs();
+        let switch = switches.clone();
         let placement = move |_: usize, exclude: &[BookieRef]| {
             let usable = |bookie: &&BookieRef| !switch.no_bookies.load(SeqCst) && !exclude.contains(bookie);
             all.iter().filter(usable).cloned().collect()

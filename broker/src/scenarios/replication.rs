@@ -70,7 +70,8 @@ async fn the_cursor_is_safe_from_consumers_expiry_and_inactivity() {
 
 /// Sends copies, each given by its producer, sequence id and source position. Returns whether each was stored.
 async fn copy(bench: &Workbench, copies: &[(&str, u64, Option<&str>)]) -> Vec<bool> {
-    let ((client, producer), mut stored) = (bench.producer(PRODUCER).await, Vec::new());
+    let (client, producer) = bench.producer(PRODUCER).await;
+    let mut stored = Vec::new();
     assert_eq!(producer.last_sequence_id, None);
     let entries = copies.iter().map(|&(name, sequence_id, position)| {
         let property = position.map(|at| KeyValue { key: SOURCE_POSITION.to_owned(), value: at.to_owned() });
@@ -111,7 +112,8 @@ async fn an_update_moves_only_a_users_subscription_and_only_forwards_within_the_
     let bench = Workbench::start(Config::default()).await;
     replicate(&bench).await;
     bench.subscribe("s", Exclusive, |_| ()).await.unwrap();
-    let (at, (_, replicator)) = (bench.publish(entries(5)).await, bench.producer(PRODUCER).await);
+    let at = bench.publish(entries(5)).await;
+    let (_, replicator) = bench.producer(PRODUCER).await;
     let update = |name, below| Marker::Update(SubscriptionName::parse(name).unwrap(), below);
     let beyond = Position::new(at[4].ledger.next(), at[4].entry);
     for (name, below) in [("s", at[2]), ("s", at[1]), ("s", beyond), (CURSOR, at[4])] {
@@ -123,10 +125,12 @@ async fn an_update_moves_only_a_users_subscription_and_only_forwards_within_the_
 
 #[tokio::test]
 async fn the_replicated_flag_survives_new_properties_and_a_crash() {
-    let (bench, name) = (Workbench::start(Config::default()).await, SubscriptionName::parse("s").unwrap());
+    let bench = Workbench::start(Config::default()).await;
+    let name = SubscriptionName::parse("s").unwrap();
     bench.subscribe("s", Exclusive, |_| ()).await.unwrap();
     for is_on in [true, false] {
-        let (topic, properties) = (bench.topic().await, [("a".to_owned(), "b".to_owned())].into());
+        let topic = bench.topic().await;
+        let properties = [("a".to_owned(), "b".to_owned())].into();
         topic.admin(|reply| AdminRequest::SetReplicated(name.clone(), is_on, reply)).await.unwrap();
         topic
             .admin(|reply| AdminRequest::SetSubscriptionProperties(name.clone(), properties, reply))

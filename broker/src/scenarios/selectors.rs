@@ -41,8 +41,8 @@ pub(super) async fn next(subscriber: &Subscriber) -> String {
 }
 
 async fn ack(subscriber: &Subscriber, position: Position, set: &[u64]) -> Result<(), TopicError> {
-    let ((receipt, durable), id) =
-        (Reply::channel(), AckedId { position, batch_size: 0, ack_set: set.to_vec() });
+    let (receipt, durable) = Reply::channel();
+    let id = AckedId { position, batch_size: 0, ack_set: set.to_vec() };
     subscriber.consumer.ack(Ack {
         cumulative: false,
         ids: vec![id],
@@ -55,8 +55,10 @@ async fn ack(subscriber: &Subscriber, position: Position, set: &[u64]) -> Result
 #[tokio::test]
 async fn consumers_hold_parts_of_a_batch_and_the_rest_survives_a_crash() {
     let bench = Workbench::start(Config::default()).await;
-    let (first, second) = (consumer(&bench, "ac").await, consumer(&bench, "bd").await);
-    let (single, batch) = (publish(&bench, "x").await, publish(&bench, "abcde").await);
+    let first = consumer(&bench, "ac").await;
+    let second = consumer(&bench, "bd").await;
+    let single = publish(&bench, "x").await;
+    let batch = publish(&bench, "abcde").await;
     assert_eq!([next(&first).await, next(&second).await], ["ac", "bd"]);
     first.ack(batch).await;
     ack(&second, batch, &[0b10]).await.unwrap();
@@ -93,7 +95,8 @@ async fn a_late_consumer_gets_the_chunks_that_it_selects_in_order() {
     let early = consumer(&bench, "a").await;
     let chunk = |n: i32| {
         let letter = if n % 2 == 0 { "a" } else { "b" };
-        let (uuid, chunk_id) = (Some(letter.to_owned()), Some(n / 2));
+        let uuid = Some(letter.to_owned());
+        let chunk_id = Some(n / 2);
         entry(
             &[pair("", letter)],
             MessageMetadata { uuid, chunk_id, num_chunks_from_msg: Some(3), ..Default::default() },

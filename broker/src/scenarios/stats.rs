@@ -8,7 +8,8 @@ use geminga_broker_core::testing::{TestCluster, topic as named};
 async fn a_stuck_topic_blocks_neither_metrics_nor_stats() {
     let admin = Backend(TestCluster::new(1).start(Config::default()).await.admin);
     admin.create_topic(&named("working")).await.unwrap();
-    let (stuck, limit) = (named("stuck"), Duration::from_secs(60));
+    let stuck = named("stuck");
+    let limit = Duration::from_secs(60);
     let _never_answers = admin.0.add_stuck_topic(stuck.clone());
     let all = tokio::time::timeout(limit, admin.snapshot()).await.expect("a scrape ends");
     assert_eq!(all.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), [named("working")]);

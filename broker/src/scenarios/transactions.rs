@@ -74,8 +74,8 @@ async fn ack_part(
     position: Position,
     set: &[u64],
 ) -> Result<(), TopicError> {
-    let ((receipt, durable), ids) =
-        (Reply::channel(), vec![AckedId { position, batch_size: 0, ack_set: set.to_vec() }]);
+    let (receipt, durable) = Reply::channel();
+    let ids = vec![AckedId { position, batch_size: 0, ack_set: set.to_vec() }];
     let ack = Ack { cumulative: false, ids, properties: Vec::new(), receipt: Some(receipt) };
     subscriber.consumer.ack_in(bench.server.session.in_transaction(id), ack);
     durable.await
@@ -100,8 +100,9 @@ async fn readers_stop_at_an_open_transaction_and_never_see_an_aborted_one() {
     for crashes in [false, true] {
         let bench = start().await;
         send(&bench, None, "plain").await;
-        let (kept, dropped, mut last) =
-            (begin(&bench.server.session).await, begin(&bench.server.session).await, None);
+        let kept = begin(&bench.server.session).await;
+        let dropped = begin(&bench.server.session).await;
+        let mut last = None;
         for _ in 0..10 {
             last = send(&bench, Some(kept), "kept").await;
             send(&bench, Some(dropped), "dropped").await.unwrap();
@@ -124,7 +125,8 @@ async fn readers_stop_at_an_open_transaction_and_never_see_an_aborted_one() {
         assert_eq!(send(&bench, Some(kept), "late").await, None);
 
         crash_both(&bench).await;
-        let (reader, topic) = (bench.subscribe("new", Shared, |_| {}).await.unwrap(), bench.topic().await);
+        let reader = bench.subscribe("new", Shared, |_| {}).await.unwrap();
+        let topic = bench.topic().await;
         assert_eq!(received(&bench, &reader).await[1..], ["kept"; 10]);
         assert_eq!(topic.admin(AdminRequest::LastMessage).await.unwrap().position, last);
         assert_eq!(topic.admin(|reply| AdminRequest::IsCommitted(hidden, reply)).await, Ok(false));
@@ -138,8 +140,11 @@ async fn readers_stop_at_an_open_transaction_and_never_see_an_aborted_one() {
 async fn a_pending_acknowledgement_survives_a_crash_and_is_redelivered_only_after_an_abort() {
     for kind in [Exclusive, Failover, Shared, KeyShared] {
         let bench = start().await;
-        let (at, session) = (send(&bench, None, "input").await.unwrap(), &bench.server.session);
-        let (first, second, third) = (begin(session).await, begin(session).await, begin(session).await);
+        let at = send(&bench, None, "input").await.unwrap();
+        let session = &bench.server.session;
+        let first = begin(session).await;
+        let second = begin(session).await;
+        let third = begin(session).await;
         ack(&bench, &bench.subscribe("s", kind, |_| {}).await.unwrap(), first, at).await.unwrap();
         crash_both(&bench).await;
         let subscriber = bench.subscribe("s", kind, |_| {}).await.unwrap();
@@ -173,7 +178,8 @@ async fn a_transaction_times_out_although_no_client_loads_its_coordinator() {
 #[tokio::test]
 async fn a_deleted_topic_does_not_block_a_commit_and_a_busy_coordinator_is_not_deleted() {
     let bench = start().await;
-    let (id, admin) = (begin(&bench.server.session).await, &bench.server.admin);
+    let id = begin(&bench.server.session).await;
+    let admin = &bench.server.admin;
     let delete =
         async |name| admin.topic(&name).await.unwrap().admin(|reply| AdminRequest::Delete(true, reply)).await;
     assert!(matches!(delete(COORDINATOR_TOPIC.partition(0)).await, Err(TopicError::Precondition(_))));
@@ -191,8 +197,9 @@ async fn a_send_that_names_its_transaction_only_in_the_command_is_aborted_after_
     let raise = Op::put(Keys::new("standalone").cluster_level(), Level::TRANSACTIONS.encode());
     server.metadata.txn(Txn { compares: Vec::new(), ops: vec![raise] }).await.unwrap();
     server.set_policies(|policies| policies.compaction_threshold = Some(1 << 30)).await;
-    let (id, mut go, mut java) =
-        (begin(&server.session).await, server.connect(GO).await, server.connect(JAVA).await);
+    let id = begin(&server.session).await;
+    let mut go = server.connect(GO).await;
+    let mut java = server.connect(JAVA).await;
     go.producer().await.unwrap();
     go.write(&frame_in(Some(id), 0, None, 10)).await;
     assert_eq!(go.event().await, client::Event::Receipt(0));
@@ -213,7 +220,8 @@ async fn an_accumulated_bit_set_does_not_acknowledge_the_message_of_an_aborted_t
         .publish(vec![entry(&[0, 1, 2].map(|value| pair("", value)), MessageMetadata::default())])
         .await[0];
     let subscriber = bench.subscribe("s", Shared, |_| {}).await.unwrap();
-    let (aborted, id) = (begin(&bench.server.session).await, begin(&bench.server.session).await);
+    let aborted = begin(&bench.server.session).await;
+    let id = begin(&bench.server.session).await;
     ack_part(&bench, &subscriber, aborted, at, &[0b110]).await.unwrap();
     end(&bench, aborted, Abort).await;
     for stale in [&[0b100][..], &[]] {
@@ -251,11 +259,13 @@ async fn a_non_durable_subscription_takes_part_without_storing_its_claims() {
 async fn an_abort_returns_only_its_part_of_a_batch_even_after_a_crash() {
     let bench = start().await;
     let first = selectors::consumer(&bench, "a").await;
-    let (batch, id) = (selectors::publish(&bench, "ab").await, begin(&bench.server.session).await);
+    let batch = selectors::publish(&bench, "ab").await;
+    let id = begin(&bench.server.session).await;
     assert_eq!(selectors::next(&first).await, "a");
     ack(&bench, &first, id, batch).await.unwrap();
     bench.crash().await;
-    let (first, second) = (selectors::consumer(&bench, "a").await, selectors::consumer(&bench, "b").await);
+    let first = selectors::consumer(&bench, "a").await;
+    let second = selectors::consumer(&bench, "b").await;
     assert_eq!(selectors::next(&second).await, "b");
     assert!(received(&bench, &first).await.is_empty());
     end(&bench, id, Abort).await;

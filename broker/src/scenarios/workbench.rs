@@ -52,13 +52,15 @@ pub(super) fn raw_entry(metadata: &MessageMetadata, payload: &[u8]) -> NewEntry 
 pub(super) fn entry(messages: &[Pair], mut metadata: MessageMetadata) -> NewEntry {
     let mut plain = Vec::new();
     if let [(key, value)] = messages {
-        (metadata.partition_key, metadata.properties) = (key.clone(), properties(value));
+        metadata.partition_key = key.clone();
+        metadata.properties = properties(value);
         plain.extend_from_slice(value.as_bytes());
     } else {
         metadata.num_messages_in_batch = Some(messages.len() as i32);
         for ((key, value), id) in messages.iter().zip(metadata.sequence_id..) {
-            let (partition_key, payload_size, properties) =
-                (key.clone(), value.len() as i32, properties(value));
+            let partition_key = key.clone();
+            let payload_size = value.len() as i32;
+            let properties = properties(value);
             let single = SingleMessageMetadata {
                 partition_key,
                 payload_size,
@@ -79,7 +81,8 @@ pub(super) fn unpack(payload: &Bytes) -> Vec<Pair> {
     let parts = parse_payload(payload.clone()).unwrap();
     parts.verify_checksum().unwrap();
     let metadata = MessageMetadata::decode(parts.metadata()).unwrap();
-    let (codec, size) = (metadata.compression.unwrap_or(0), metadata.uncompressed_size() as usize);
+    let codec = metadata.compression.unwrap_or(0);
+    let size = metadata.uncompressed_size() as usize;
     let plain = decompress(codec, size, parts.payload()).unwrap();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let Some(count) = metadata.num_messages_in_batch else {
@@ -158,7 +161,9 @@ impl Workbench {
     }
 
     pub(super) async fn publish(&self, entries: Vec<NewEntry>) -> Vec<Position> {
-        let ((client, producer), count, mut positions) = (self.producer("").await, entries.len(), Vec::new());
+        let (client, producer) = self.producer("").await;
+        let count = entries.len();
+        let mut positions = Vec::new();
         producer.send(None, entries, None).await;
         while positions.len() < count {
             let Event::Receipt(_, position) = client.next().await else { panic!("no receipt") };

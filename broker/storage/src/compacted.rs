@@ -108,7 +108,8 @@ fn put_entry(out: &mut Vec<u8>, CompactedEntry { read, kept }: &CompactedEntry) 
 }
 
 fn decode_block(block: &Bytes) -> Result<Vec<CompactedEntry>, SideError> {
-    let (mut reader, mut entries) = (Reader(block), Vec::new());
+    let mut reader = Reader(block);
+    let mut entries = Vec::new();
     while !reader.is_empty() {
         let position = reader.position()?;
         let header = reader.take(HEADER_LEN)?.try_into().ok().and_then(|bytes| Header::decode(bytes).ok());
@@ -188,7 +189,8 @@ impl BlockIndex {
         ledger: &SideReader,
         index: u64,
     ) -> Result<Option<Position>, SideError> {
-        let (mut blocks, mut found) = (0..self.last.len(), None);
+        let mut blocks = 0..self.last.len();
+        let mut found = None;
         while !blocks.is_empty() {
             let middle = blocks.start.midpoint(blocks.end);
             match self.block(ledger, middle).await?.iter().find(|entry| entry.read.indexes().end > index) {
@@ -208,7 +210,8 @@ impl BlockIndex {
         ledger: &SideReader,
         offset: u64,
     ) -> Result<Option<Position>, SideError> {
-        let (mut blocks, mut before) = (0..self.last.len(), 0);
+        let mut blocks = 0..self.last.len();
+        let mut before = 0;
         while blocks.len() > 1 {
             let middle = blocks.start.midpoint(blocks.end);
             match ledger.block_offset(&self.footer, middle).await? {
@@ -216,7 +219,8 @@ impl BlockIndex {
                 _ => blocks.end = middle,
             }
         }
-        let (mut encoded, mut found) = (Vec::new(), None);
+        let mut encoded = Vec::new();
+        let mut found = None;
         for entry in self.block(ledger, blocks.start).await? {
             if before + encoded.len() as u64 > offset {
                 break;
@@ -290,7 +294,8 @@ mod tests {
 
     #[test]
     fn the_abridged_format_is_stable() {
-        let (mut summary, mut trailer) = (samples().0, Vec::new());
+        let mut summary = samples().0;
+        let mut trailer = Vec::new();
         summary.spans.insert(1, Span { ledger: LedgerId(5), entries: 9 });
         let spans = summary.spans.clone();
         abridge(&mut summary, &mut trailer);
@@ -305,7 +310,9 @@ mod tests {
 
     #[test]
     fn damaged_input_is_refused_or_decoded_without_a_panic() {
-        let ((summary, entry), mut rng, mut block) = (samples(), Rng::seeded(1), Vec::new());
+        let (summary, entry) = samples();
+        let mut rng = Rng::seeded(1);
+        let mut block = Vec::new();
         put_entry(&mut block, &entry);
         assert!((1..block.len()).all(|end| decode_block(&block[..end].to_vec().into()).is_err()));
         for mut bytes in [block, summary.encode().to_vec()] {

@@ -123,7 +123,8 @@ impl RunIndex {
 }
 
 fn encode_block(entries: &[Delayed]) -> Vec<u8> {
-    let (mut out, mut previous_ms) = (Vec::with_capacity(12 * entries.len()), 0);
+    let mut out = Vec::with_capacity(12 * entries.len());
+    let mut previous_ms = 0;
     for entry in entries {
         put_varint(&mut out, entry.due_ms - std::mem::replace(&mut previous_ms, entry.due_ms));
         put_position(&mut out, entry.position);
@@ -133,7 +134,9 @@ fn encode_block(entries: &[Delayed]) -> Vec<u8> {
 }
 
 fn decode_block(block: &[u8]) -> Result<Vec<Delayed>, SideError> {
-    let (mut reader, mut entries, mut due_ms) = (Reader(block), Vec::with_capacity(BLOCK_ENTRIES), 0_u64);
+    let mut reader = Reader(block);
+    let mut entries = Vec::with_capacity(BLOCK_ENTRIES);
+    let mut due_ms = 0_u64;
     while !reader.is_empty() {
         due_ms = due_ms.saturating_add(reader.varint()?);
         let position = reader.position()?;
@@ -157,7 +160,8 @@ mod tests {
             key_hash: 9,
         };
         let entries = [entry(300, 7), entry(305, 2)];
-        let (mut bytes, mut rng) = (encode_block(&entries), Rng::seeded(1));
+        let mut bytes = encode_block(&entries);
+        let mut rng = Rng::seeded(1);
         assert_eq!(bytes, [0xac, 2, 3, 7, 9, 0, 0, 0, 5, 3, 2, 9, 0, 0, 0]);
         assert_eq!(decode_block(&bytes).unwrap(), entries);
         for _ in 0..2000 {

@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn the_delay_doubles_and_resets_after_a_quiet_period() {
-        let (mut roll, mut rng) = (RepairRoll::default(), Rng::seeded(1));
+        let mut roll = RepairRoll::default();
+        let mut rng = Rng::seeded(1);
         let mut now = Duration::from_secs(100);
         roll.observe(false, now, &mut rng);
         assert_eq!(roll.due(), None, "healthy: no timer");

@@ -227,14 +227,16 @@ impl Buffer {
 
     /// Consecutive acknowledged pieces of about `bytes_max`, of which the first has this entry.
     pub(crate) fn find(&self, ledger: LedgerId, mut entry: u64, bytes_max: usize) -> Vec<Piece> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for stored in &self.stored {
             let start = stored.pieces.partition_point(|it| (it.ledger, it.end()) <= (ledger, entry));
             for piece in stored.pieces[start..].iter().take_while(|it| it.ledger == ledger) {
                 if piece.first > entry || bytes >= bytes_max {
                     return found;
                 }
-                (entry, bytes) = (piece.end(), bytes + piece.bytes.len());
+                entry = piece.end();
+                bytes = bytes + piece.bytes.len();
                 found.push(piece.clone());
             }
         }

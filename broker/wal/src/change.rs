@@ -93,7 +93,9 @@ pub(crate) async fn apply(at: Objects<'_>, change: Change) -> Outcome {
             State::Open => record.uploaders.push(name.plus(1)),
             State::Recovering | State::Sealed => record.set_state(State::Sealed),
         }
-        (record.floor, record.manifest, record.manifest_bytes) = (manifest.floor, name, manifest_bytes);
+        record.floor = manifest.floor;
+        record.manifest = name;
+        record.manifest_bytes = manifest_bytes;
         record.version += 1;
         Some(vec![metadata::schedule(at, record.version, garbage)])
     };
@@ -130,8 +132,8 @@ pub(crate) async fn abandon(
     let uploads =
         names.names().filter(|it| !in_use.contains(it)).map(|it| Numbers::starting_at(it, 1)).collect();
     // This order is after that of all changes.
-    let (order, garbage) =
-        (names.uploader | 1 << 63, Garbage { uploads, logs_unless_seals, ..Garbage::default() });
+    let order = names.uploader | 1 << 63;
+    let garbage = Garbage { uploads, logs_unless_seals, ..Garbage::default() };
     metadata::commit(at, Txn { compares: Vec::new(), ops: vec![metadata::schedule(at, order, garbage)] })
         .await;
     Ok(())

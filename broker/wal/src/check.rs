@@ -48,7 +48,9 @@ pub async fn check(
     listed: &mut BTreeMap<String, u64>,
     read_back: bool,
 ) -> Result<Checked, WalError> {
-    let (keys, prefix, mut result) = (Keys::new(cluster), cluster_prefix(cluster), Checked::default());
+    let keys = Keys::new(cluster);
+    let prefix = cluster_prefix(cluster);
+    let mut result = Checked::default();
     let mut records = BTreeMap::new();
     for stored in list_all(meta, &keys.wals_prefix()).await? {
         let Some(wal) = keys.wal_of_key(&stored.key).map(WalId) else { continue };
@@ -76,7 +78,8 @@ pub async fn check(
     listed.retain(|key, size| {
         let Some((wal, name)) = parse_key(&prefix, key) else { return true };
         if name.uploader == 0 && *size == HEADER_LEN as u64 {
-            (result.referenced, result.bytes) = (result.referenced + 1, result.bytes + *size);
+            result.referenced = result.referenced + 1;
+            result.bytes = result.bytes + *size;
             return false;
         }
         let is_under_way = records.get(&wal).is_some_and(|record| is_under_way(record, name));

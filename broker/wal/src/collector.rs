@@ -82,8 +82,8 @@ impl<'a> Plan<'a> {
         let segments =
             self.manifest.segments.iter().filter(|it| !removed.contains(&it.name)).cloned().collect();
         let uploads = removed.into_iter().map(|it| Numbers::starting_at(it, 1)).collect();
-        let (manifest, garbage) =
-            (Manifest { floor: self.manifest.floor, segments }, Garbage { uploads, ..Garbage::default() });
+        let manifest = Manifest { floor: self.manifest.floor, segments };
+        let garbage = Garbage { uploads, ..Garbage::default() };
         Ok(Change { state, first, manifest, pieces, generation: self.generation, garbage })
     }
 

@@ -73,8 +73,9 @@ impl Deps {
         clock: Arc<dyn Clock>,
         config: Config,
     ) -> Self {
-        let (prefix, keys, rng) =
-            (cluster_prefix(cluster), Keys::new(cluster), Mutex::new(Rng::from_system()));
+        let prefix = cluster_prefix(cluster);
+        let keys = Keys::new(cluster);
+        let rng = Mutex::new(Rng::from_system());
         let (pool, log, last_failure, outage, runs, counters) = Default::default();
         Self {
             progress: Progress::new(blobs.clone()),
@@ -118,7 +119,8 @@ impl Deps {
 
     /// Records that a request to the object store has failed.
     pub(crate) fn store_failed(&self, reason: String) {
-        let (now, mut outage) = (self.clock.mono(), self.outage.lock());
+        let now = self.clock.mono();
+        let mut outage = self.outage.lock();
         let first = outage.filter(|(_, latest)| now < *latest + FAILURE_LIFETIME).map_or(now, |it| it.0);
         *outage = Some((first, now));
         *self.last_failure.lock() = Some((now, reason));

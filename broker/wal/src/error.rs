@@ -57,6 +57,7 @@ impl From<MetaError> for WalError {
 }
 
 pub(crate) fn failure(error: impl Coded + ToString) -> StoreFailure {
-    let (code, text) = (error.code(), error.to_string());
+    let code = error.code();
+    let text = error.to_string();
     StoreFailure { code, reason: text.strip_prefix(&format!("{code}: ")).unwrap_or(&text).to_owned() }
 }

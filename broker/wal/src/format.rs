@@ -100,15 +100,17 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, ledger: LedgerId, entry: &Entry) {
 /// The ledger, id and stored length of the first entry. Its checksum is not verified.
 fn peek(mut bytes: &[u8]) -> Option<(LedgerId, u64, usize)> {
     let available = bytes.len();
-    let (ledger, id, _crc) =
-        (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
+    let ledger = bytes.try_get_u64_le().ok()?;
+    let id = bytes.try_get_u64_le().ok()?;
+    let _crc = bytes.try_get_u32_le().ok()?;
     let length = ENTRY_PREFIX_LEN + bytes.try_get_u32_le().ok()? as usize;
     (length <= available && id < u64::MAX).then_some((LedgerId(ledger), id, length))
 }
 
 /// Cuts a body into pieces of at most `bytes_max`, or of one entry. Checksums are not verified.
 pub(crate) fn pieces(body: &Bytes, bytes_max: usize) -> Option<Vec<Piece>> {
-    let (mut pieces, mut start) = (Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut start = 0;
     while start < body.len() {
         let (ledger, first, mut length) = peek(&body[start..])?;
         let mut count = 1;
@@ -116,7 +118,8 @@ pub(crate) fn pieces(body: &Bytes, bytes_max: usize) -> Option<Vec<Piece>> {
             && (next_ledger, id) == (ledger, first + u64::from(count))
             && length + more <= bytes_max
         {
-            (count, length) = (count + 1, length + more);
+            count = count + 1;
+            length = length + more;
         }
         pieces.push(Piece { ledger, first, count, bytes: body.slice(start..start + length) });
         start += length;
@@ -131,7 +134,8 @@ pub(crate) fn entries(piece: &Piece) -> Option<Vec<Entry>> {
         let (_, _, length) = peek(&rest).filter(|it| (it.0, it.1) == (piece.ledger, id))?;
         let mut stored = rest.split_to(length);
         let prefix = stored.split_to(ENTRY_PREFIX_LEN);
-        let (crc, header) = ((&prefix[16..]).get_u32_le(), Header::decode(prefix.last_chunk()?).ok()?);
+        let crc = (&prefix[16..]).get_u32_le();
+        let header = Header::decode(prefix.last_chunk()?).ok()?;
         Some(Entry { id: EntryId(id), crc, header, payload: stored.into() })
             .filter(|it| it.verify(piece.ledger))
     };
@@ -146,7 +150,8 @@ mod tests {
     use proptest::test_runner::{Config, RngSeed};
 
     fn entry(ledger: u64, id: u64, payload: Vec<u8>) -> (LedgerId, Entry) {
-        let (kind, first_index) = (entry::Kind::Messages, MessageIndex(5));
+        let kind = entry::Kind::Messages;
+        let first_index = MessageIndex(5);
         let header = Header { kind, messages: 1, first_index, timestamp_ms: 6, bytes_before: 7 };
         (LedgerId(ledger), Entry::new(LedgerId(ledger), EntryId(id), header, payload))
     }

@@ -94,8 +94,8 @@ mod tests {
 
     #[test]
     fn the_stored_form_does_not_change_and_has_a_checksum() {
-        let (name, run) =
-            (Name { uploader: 1, number: 2 }, Run { ledger: 3, first: 4, count: 5, offset: 32, length: 6 });
+        let name = Name { uploader: 1, number: 2 };
+        let run = Run { ledger: 3, first: 4, count: 5, offset: 32, length: 6 };
         let manifest =
             Manifest { floor: 7, segments: vec![Segment { name, generation: 1, runs: vec![run] }] };
         let mut object = manifest.to_object(WalId(8), name).concat();

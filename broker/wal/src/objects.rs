@@ -109,7 +109,8 @@ impl Objects<'_> {
 
     /// Returns the object's size.
     pub(crate) async fn put(self, name: Name, object: &[Bytes]) -> u64 {
-        let (key, size) = (self.key(name), object.iter().map(|it| it.len() as u64).sum());
+        let key = self.key(name);
+        let size = object.iter().map(|it| it.len() as u64).sum();
         let until_ms = || self.deps.wall_ms_after(self.deps.config.request_lifetime);
         // A store answers "not found" if its bucket is missing.
         while let Err(error) = self.persist(|| self.deps.blobs.put(&key, object.to_vec(), until_ms())).await {

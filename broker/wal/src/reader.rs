@@ -55,7 +55,8 @@ impl Reader {
 
     /// Takes the other reader's manifest if it is newer.
     pub(crate) fn update_from(&self, other: Self) {
-        let (newer, mut current) = (other.manifest.into_inner(), self.manifest.lock());
+        let newer = other.manifest.into_inner();
+        let mut current = self.manifest.lock();
         if newer.0 > current.0 {
             *current = newer;
         }
@@ -93,7 +94,9 @@ impl Reader {
     ) -> Result<Vec<Entry>, WalError> {
         loop {
             let manifest = self.manifest();
-            let (mut runs, mut next, mut bytes) = (Vec::new(), ids.start().0, 0);
+            let mut runs = Vec::new();
+            let mut next = ids.start().0;
+            let mut bytes = 0;
             while runs.is_empty() || (runs.len() < PARALLEL_RUNS && next <= ids.end().0 && bytes < bytes_max)
             {
                 let Some((segment, run)) = manifest.find(ledger, next) else { break };
@@ -115,7 +118,8 @@ impl Reader {
     }
 
     async fn read_run(&self, segment: Name, run: Run) -> Result<Vec<Entry>, WalError> {
-        let (key, cache_key) = (self.at().key(segment), (self.wal, segment, run.offset));
+        let key = self.at().key(segment);
+        let cache_key = (self.wal, segment, run.offset);
         let decode = |bytes| {
             format::entries(&Piece {
                 ledger: LedgerId(run.ledger),

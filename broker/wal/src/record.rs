@@ -115,8 +115,10 @@ mod tests {
     #[test]
     fn the_stored_form_does_not_change() {
         let hex = |bytes: Vec<u8>| bytes.iter().map(|it| format!("{it:02x}")).collect::<String>();
-        let (name, logs) = (Name { uploader: 1, number: 2 }, Numbers::of_log(3..7));
-        let (uploaders, writer) = (vec![name], "b".into());
+        let name = Name { uploader: 1, number: 2 };
+        let logs = Numbers::of_log(3..7);
+        let uploaders = vec![name];
+        let writer = "b".into();
         let record = WalRecord {
             state: 2,
             floor: 3,
@@ -134,7 +136,8 @@ mod tests {
             hex(OpenLedger { wal: 1, attributes: "a".into() }.encode_to_vec()),
             "090100000000000000120161"
         );
-        let (manifest, uploads) = (Some(name), vec![Numbers::starting_at(name, 8)]);
+        let manifest = Some(name);
+        let uploads = vec![Numbers::starting_at(name, 8)];
         let garbage =
             Garbage { not_before_ms: 9, manifest, uploads, logs: vec![logs], logs_unless_seals: Some(logs) };
         assert_eq!(

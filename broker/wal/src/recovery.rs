@@ -137,10 +137,12 @@ struct Log<'a> {
 impl Log<'_> {
     /// Returns the number of the first seal.
     async fn read_to_seal(&mut self, floor: u64) -> Result<u64, WalError> {
-        let (at, mut number) = (self.at, floor);
+        let at = self.at;
+        let mut number = floor;
         let mut ahead = stream::iter(floor..).map(move |number| at.read_log(number)).buffered(PARALLEL_READS);
         while let Some(read) = ahead.next().await {
-            let (mut object, mut refusals) = (read?, 0);
+            let mut object = read?;
+            let mut refusals = 0;
             while let LogObject::Absent = object {
                 if at.create(number, &format::seal(at.wal, number)).await {
                     return Ok(number);

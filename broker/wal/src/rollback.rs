@@ -166,7 +166,8 @@ async fn adopt_manifest(at: Objects<'_>) -> Result<(), WalError> {
 
 /// The floor, name and size of the manifest with the highest floor among those whose segments all exist.
 async fn newest_manifest(at: Objects<'_>) -> Result<Option<(u64, Name, u64)>, WalError> {
-    let (mut sizes, mut after) = (BTreeMap::new(), None::<String>);
+    let mut sizes = BTreeMap::new();
+    let mut after = None::<String>;
     let prefix = format!("{}/wal/{:016x}", at.deps.prefix, at.wal.0);
     loop {
         let page = at.deps.blobs.list(&prefix, after.as_deref(), PAGE).await?;

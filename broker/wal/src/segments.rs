@@ -56,13 +56,15 @@ struct Builder {
 
 impl Builder {
     fn add(&mut self, piece: &Piece, run_bytes: usize) {
-        let (ledger, length) = (piece.ledger.0, piece.bytes.len());
+        let ledger = piece.ledger.0;
+        let length = piece.bytes.len();
         match self.runs.last_mut() {
             Some(run)
                 if (run.ledger, run.end()) == (ledger, piece.first)
                     && run.length as usize + length <= run_bytes =>
             {
-                (run.count, run.length) = (run.count + piece.count, run.length + length as u32);
+                run.count = run.count + piece.count;
+                run.length = run.length + length as u32;
             }
             _ => {
                 let offset = (HEADER_LEN + self.length) as u32;

@@ -22,7 +22,9 @@ const PARALLEL_DELETES: usize = 16;
 /// The records cannot be listed.
 pub(crate) async fn sweep(deps: &Deps) -> Result<usize, MetaError> {
     let prefix = deps.keys.all_wal_garbage_prefix();
-    let (mut pages, mut blocked, mut remaining) = (Pages::new(&*deps.meta, &prefix), None, 0);
+    let mut pages = Pages::new(&*deps.meta, &prefix);
+    let mut blocked = None;
+    let mut remaining = 0;
     while let Some(page) = pages.next().await? {
         for stored in page {
             let Some(wal) = deps.keys.wal_of_garbage_key(&stored.key).map(WalId) else { continue };
@@ -35,7 +37,8 @@ pub(crate) async fn sweep(deps: &Deps) -> Result<usize, MetaError> {
                     false
                 });
             if !is_done {
-                (blocked, remaining) = (Some(wal), remaining + 1);
+                blocked = Some(wal);
+                remaining = remaining + 1;
             }
         }
     }

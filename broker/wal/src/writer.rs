@@ -58,17 +58,20 @@ impl Wal {
     /// Creates a log with a random id. `writer` names the process in its record. It waits for both stores without a limit.
     pub(crate) async fn create(deps: &Arc<Deps>, tasks: &TaskGroup, writer: &str) -> Arc<Self> {
         let at = Objects { deps, wal: WalId(deps.random()) };
-        let (manifest, key) = (change::new_uploader(at), deps.keys.wal(at.wal.0));
+        let manifest = change::new_uploader(at);
+        let key = deps.keys.wal(at.wal.0);
         let manifest_bytes = at.put(manifest, &Manifest::default().to_object(at.wal, manifest)).await;
-        let (uploaders, writer) = (vec![manifest.plus(1)], writer.to_owned());
+        let uploaders = vec![manifest.plus(1)];
+        let writer = writer.to_owned();
         let record = WalRecord { manifest, manifest_bytes, uploaders, writer, ..WalRecord::default() };
         let ops =
             vec![Op::put(&key, record.encode_to_vec()), Op::put(deps.keys.open_wal(at.wal.0), record.writer)];
         metadata::commit(at, Txn { compares: vec![Compare::Absent(key)], ops }).await;
         let buffer = Mutex::new(Buffer::new(deps.sizes()));
         let (wants_collection, wake_sender, wake_flusher, stop, sealed) = Default::default();
-        let (deps, reader, floor) =
-            (deps.clone(), Arc::new(Reader::new(deps, at.wal)), watch::Sender::new(Some(0)));
+        let reader = Arc::new(Reader::new(deps, at.wal));
+        let deps = deps.clone();
+        let floor = watch::Sender::new(Some(0));
         let this = Arc::new(Self {
             deps,
             reader,
@@ -82,7 +85,9 @@ impl Wal {
             stop,
             sealed,
         });
-        let (running, stop, pool) = (this.clone(), tasks.token(), this.deps.pool.clone());
+        let running = this.clone();
+        let stop = tasks.token();
+        let pool = this.deps.pool.clone();
         tasks.spawn("write-ahead log", OnFailure::StopProcess, async move {
             stop.run_until_cancelled(pool.run(async move { running.run(manifest.plus(1)).await })).await;
         });
@@ -157,7 +162,8 @@ impl Wal {
     /// # Errors
     /// The log is fenced.
     pub(crate) async fn flush(&self) -> Result<(), Fenced> {
-        let (wanted, mut floor) = (self.buffer.lock().want_flush(), self.floor.subscribe());
+        let wanted = self.buffer.lock().want_flush();
+        let mut floor = self.floor.subscribe();
         self.wake_flusher.notify_one();
         let reached =
             floor.wait_for(|it| it.is_none_or(|floor| floor >= wanted)).await.map_err(|_| Fenced)?;
@@ -201,7 +207,9 @@ impl Wal {
     }
 
     async fn run(&self, first: Name) {
-        let (at, mut next_name, mut receipts) = (self.reader.at(), first, Receipts::new());
+        let at = self.reader.at();
+        let mut next_name = first;
+        let mut receipts = Receipts::new();
         let cause = tokio::select! {
             biased;
             () = self.stop.notified() => Stopped::Fenced,
@@ -230,7 +238,9 @@ impl Wal {
 
     /// Completes when the log is fenced or has stalled.
     async fn send(&self, receipts: &mut Receipts) -> Stopped {
-        let (config, mut puts, mut due_at) = (&self.deps.config, FuturesOrdered::new(), Instant::now());
+        let config = &self.deps.config;
+        let mut puts = FuturesOrdered::new();
+        let mut due_at = Instant::now();
         loop {
             let sizes = self.deps.sizes();
             self.buffer.lock().sizes = sizes;
@@ -270,7 +280,8 @@ impl Wal {
 
     /// Repeats the same bytes under the same number until they, or a seal, are known to be there.
     async fn store(&self, number: u64, object: Bytes) -> Result<Bytes, Fenced> {
-        let (at, mut refusals) = (self.reader.at(), 0);
+        let at = self.reader.at();
+        let mut refusals = 0;
         while !at.create(number, &object).await && !active(InjectedBug::TrustConflict) {
             match at.read_log(number).await {
                 Ok(LogObject::Data(stored)) if stored == object => break,
@@ -330,7 +341,8 @@ impl Wal {
     }
 
     async fn collect_once(&self, next_name: &mut Name) -> Result<(), Fenced> {
-        let (at, manifest) = (self.reader.at(), self.reader.manifest());
+        let at = self.reader.at();
+        let manifest = self.reader.manifest();
         let Some(plan) = Plan::new(&self.deps.config, &manifest, metadata::references(at).await) else {
             return Ok(());
         };

@@ -38,7 +38,8 @@ impl Page {
     fn take_slot(&mut self) -> usize {
         let slot = self.taken.trailing_ones() as usize;
         assert!(slot < self.slots, "the page has no free slot");
-        (self.taken, self.was_used) = (self.taken | 1 << slot, true);
+        self.taken = self.taken | 1 << slot;
+        self.was_used = true;
         self.address + slot * slot_size(self.slots)
     }
 }
@@ -152,7 +153,9 @@ mod tests {
     #[test]
     fn buffers_of_all_sizes_never_overlap() {
         static POOL: Pool = Pool::new(6);
-        let (mut held, mut random, mut refused) = (Vec::<(Buffer, u8)>::new(), 1_usize, 0);
+        let mut held = Vec::<(Buffer, u8)>::new();
+        let mut random = 1_usize;
+        let mut refused = 0;
         for step in 0..3000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1) >> 8;
             match POOL.take((64 << 10) + random % ((960 << 10) >> (step % 8))) {

@@ -46,12 +46,14 @@ fn a_request_above_the_limit_is_served_alone() {
 fn waiters_are_served_in_order() {
     let budget = Budget::new(10);
     let held = budget.try_take(8).unwrap();
-    let (mut first, mut second) = (budget.take(5).boxed(), budget.take(1).boxed());
+    let mut first = budget.take(5).boxed();
+    let mut second = budget.take(1).boxed();
     assert!(now(&mut first).is_none() && now(&mut second).is_none());
     assert!(budget.try_take(1).is_none(), "a new request must not overtake waiters");
     assert_eq!(budget.waiting(), 2);
     drop(held);
-    let (first, second) = (now(&mut first).unwrap(), now(&mut second).unwrap());
+    let first = now(&mut first).unwrap();
+    let second = now(&mut second).unwrap();
     assert_eq!((first.bytes(), second.bytes(), budget.used(), budget.waiting()), (5, 1, 6, 0));
 }
 
@@ -59,7 +61,8 @@ fn waiters_are_served_in_order() {
 fn cancelling_a_waiter_unblocks_the_next() {
     let budget = Budget::new(10);
     let held = budget.try_take(8).unwrap();
-    let (mut first, mut second) = (budget.take(5).boxed(), budget.take(1).boxed());
+    let mut first = budget.take(5).boxed();
+    let mut second = budget.take(1).boxed();
     assert!(now(&mut first).is_none() && now(&mut second).is_none());
     drop(first);
     assert_eq!(now(&mut second).expect("its turn").bytes(), 1);
@@ -71,7 +74,8 @@ fn cancelling_a_waiter_unblocks_the_next() {
 fn cancelling_after_the_grant_releases_the_bytes() {
     let budget = Budget::new(10);
     let held = budget.try_take(8).unwrap();
-    let (mut first, mut second) = (budget.take(10).boxed(), budget.take(10).boxed());
+    let mut first = budget.take(10).boxed();
+    let mut second = budget.take(10).boxed();
     assert!(now(&mut first).is_none() && now(&mut second).is_none());
     drop(held);
     assert_eq!(budget.used(), 10, "granted, not yet seen");

@@ -63,7 +63,8 @@ impl FromStr for ByteSize {
         let invalid = || UnitError::Size(text.to_owned());
         let trimmed = text.trim();
         let end = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
-        let (number, unit) = (&trimmed[..end], unit(trimmed[end..].trim()).ok_or_else(invalid)?);
+        let number = &trimmed[..end];
+        let unit = unit(trimmed[end..].trim()).ok_or_else(invalid)?;
         let (whole, fraction) = match number.split_once('.') {
             None if !number.is_empty() => (number, ""),
             Some((whole, fraction)) if unit > 1 && !fraction.is_empty() && !fraction.contains('.') => {

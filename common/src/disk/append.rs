@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn appends_of_any_length_are_read_back() {
-        let (sim, dir) = (SimDisk::new(), tempfile::tempdir().unwrap());
+        let sim = SimDisk::new();
+        let dir = tempfile::tempdir().unwrap();
         sim.create_dir_all(Path::new("/d")).unwrap();
         for (n, (size, count, every)) in
             [(1, 1, 1), (100, 500, 7), (4096, 40, 3), (5000, 33, 1), (70_000, 9, 4), (4095, 100, 100)]

@@ -23,7 +23,8 @@ fn names(disk: &dyn Disk, root: &Path) {
     let dir = root.join("names").join("deep");
     disk.create_dir_all(&dir).expect("create");
     disk.create_dir_all(&dir).expect("existing directories are fine");
-    let (a, b) = (dir.join("a"), dir.join("b"));
+    let a = dir.join("a");
+    let b = dir.join("b");
     let missing = |result: std::io::Result<_>| result.map(drop).map_err(|e| e.kind());
     for mode in [OpenMode::Read, OpenMode::ReadWrite, OpenMode::JournalDirect, OpenMode::ReadDirect] {
         assert_eq!(

@@ -43,7 +43,8 @@ impl IoBuffer {
     /// Appends `bytes`.
     #[inline]
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        let (start, end) = (self.len, self.len + bytes.len());
+        let start = self.len;
+        let end = self.len + bytes.len();
         if end > self.capacity_mut().len() {
             self.grow(end);
         }
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn content_and_alignment_survive_growth_into_and_beyond_a_huge_page() {
-        let (mut buffer, mut expected) = (IoBuffer::default(), Vec::new());
+        let mut buffer = IoBuffer::default();
+        let mut expected = Vec::new();
         for size in [7, 5000, IoBuffer::SMALL, HUGE_PAGE / 2, HUGE_PAGE, 9] {
             let piece: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
             buffer.extend_from_slice(&piece);

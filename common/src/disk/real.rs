@@ -281,7 +281,8 @@ mod tests {
     fn the_build_is_refused_for_other_systems() {
         use std::process::Command;
         let dir = tempfile::tempdir().unwrap();
-        let (source, script) = (concat!(env!("CARGO_MANIFEST_DIR"), "/build.rs"), dir.path().join("build"));
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/build.rs");
+        let script = dir.path().join("build");
         let built = Command::new("rustc").args(["--edition", "2024", source, "-o"]).arg(&script).status();
         assert!(built.unwrap().success());
         let run = |system| Command::new(&script).env("CARGO_CFG_TARGET_OS", system).output().unwrap();

@@ -59,7 +59,8 @@ impl Unsynced {
         while let Some((&from, &to)) = self.written.range(..=end).next_back().filter(|(_, to)| **to >= start)
         {
             self.written.remove(&from);
-            (start, end) = (start.min(from), end.max(to));
+            start = start.min(from);
+            end = end.max(to);
         }
         self.written.insert(start, end);
     }
@@ -187,9 +188,11 @@ impl RedbFile {
 /// failed sync, its [`WriteTracker`] is lost, and this process would otherwise trust pages that exist only in
 /// the page cache.
 fn rewrite_cache_only_pages(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
-    let (len, direct) = (file.len()?, disk.open(path, OpenMode::ReadDirect)?);
+    let len = file.len()?;
+    let direct = disk.open(path, OpenMode::ReadDirect)?;
     let longest = len.min(CHUNK_BYTES) as usize;
-    let (mut seen, mut stored) = (AlignedBuf::zeroed(longest), AlignedBuf::zeroed(longest));
+    let mut seen = AlignedBuf::zeroed(longest);
+    let mut stored = AlignedBuf::zeroed(longest);
     let mut written = false;
     // The file ranges still to compare between page cache and disk, as (offset, length). A range that differs
     // or cannot be read is split into pages and compared again.
@@ -197,7 +200,8 @@ fn rewrite_cache_only_pages(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -
         (0..len).step_by(CHUNK_BYTES as usize).map(|at| (at, CHUNK_BYTES)).collect();
     while let Some((at, most)) = parts.pop() {
         let bytes = (len - at).min(most) as usize;
-        let (seen, stored) = (&mut seen.as_mut_slice()[..bytes], &mut stored.as_mut_slice()[..bytes]);
+        let seen = &mut seen.as_mut_slice()[..bytes];
+        let stored = &mut stored.as_mut_slice()[..bytes];
         let read = file.read_exact_at(seen, at).is_ok();
         if read && direct.read_exact_at(stored, at).is_ok() && seen == stored {
             continue;

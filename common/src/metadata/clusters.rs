@@ -17,7 +17,8 @@ pub async fn has_bookies(store: &dyn MetadataStore, cluster: &str) -> Result<boo
 /// # Errors
 /// As [`MetadataStore::list`]. An etcd user that is limited to one cluster's prefix may not list the others.
 pub async fn with_bookies(store: &dyn MetadataStore) -> Result<Vec<String>, MetaError> {
-    let (mut names, mut after) = (Vec::new(), None);
+    let mut names = Vec::new();
+    let mut after = None;
     while let Some(record) = store.list(ALL_CLUSTERS, after.as_deref(), 1).await?.pop() {
         let Some(name) = Keys::cluster_of_key(&record.key) else {
             after = Some(record.key);

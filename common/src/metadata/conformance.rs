@@ -155,7 +155,8 @@ async fn all_or_nothing(f: Fixture) {
     assert_eq!(f.get("a").await.expect("a").mod_revision, revision);
     assert_eq!(f.keys("").await, ["a"]);
     let together = f.commit(vec![Compare::Exists("a".into())], ops).await;
-    let (a, c) = (f.get("a").await.expect("a"), f.get("c").await.expect("c"));
+    let a = f.get("a").await.expect("a");
+    let c = f.get("c").await.expect("c");
     assert_eq!((a.mod_revision, c.mod_revision), (together, together), "one transaction, one revision");
 }
 
@@ -289,7 +290,8 @@ async fn leases_expire(f: Fixture) {
     f.pass(3).await;
     (f.advance)(f.late).await;
     assert_eq!(f.keys("l/").await, ["l/b"]);
-    let (_, _) = (next(&mut watch).await, next(&mut watch).await);
+    next(&mut watch).await;
+    next(&mut watch).await;
     let gone = next(&mut watch).await;
     assert!(matches!(&gone, WatchEvent::Deleted(key, _) if key == "l/a"), "{gone:?}");
     assert_eq!(f.put_leased("l/c", lease).await, Err(MetaError::LeaseGone(lease)));
@@ -302,7 +304,8 @@ async fn leases_expire(f: Fixture) {
 }
 
 async fn leases_kept_alive(f: Fixture) {
-    let (kept, left) = (f.grant(10).await, f.grant(10).await);
+    let kept = f.grant(10).await;
+    let left = f.grant(10).await;
     assert_ne!(kept, left);
     f.put_leased("kept", kept).await.expect("put");
     f.put_leased("left", left).await.expect("put");
@@ -326,7 +329,8 @@ async fn leases_revoked(f: Fixture) {
 }
 
 async fn a_put_moves_a_key_between_leases(f: Fixture) {
-    let (old, new) = (f.grant(10).await, f.grant(1000).await);
+    let old = f.grant(10).await;
+    let new = f.grant(1000).await;
     for key in ["to none", "to new", "deleted"] {
         f.put_leased(key, old).await.expect("put");
     }

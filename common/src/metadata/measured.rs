@@ -45,7 +45,8 @@ impl MeasuredStore {
         clock: Arc<dyn Clock>,
     ) -> Arc<dyn MetadataStore> {
         let calls = Arc::<[CallMetrics; OPERATIONS.len()]>::default();
-        let (labels, scraped) = (Labels::cluster(cluster), calls.clone());
+        let labels = Labels::cluster(cluster);
+        let scraped = calls.clone();
         let registration = metrics::register(move |page| {
             scraped.iter().zip(OPERATIONS).for_each(|(calls, name)| calls.add_to(page, NAMES, &labels, name));
         });
@@ -58,7 +59,8 @@ impl MeasuredStore {
         key: Option<&str>,
         call: MetaFuture<'a, T>,
     ) -> MetaFuture<'a, T> {
-        let (calls, name) = (&self.calls[operation as usize], OPERATIONS[operation as usize]);
+        let calls = &self.calls[operation as usize];
+        let name = OPERATIONS[operation as usize];
         let span = crate::span!(
             if trace::has_parent();
             "metadata", otel.name = format!("metadata.{name}"), otel.kind = "client", key

@@ -167,7 +167,8 @@ impl MetadataStore for RedbStore {
         after: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, MetaError>> {
-        let (prefix, after) = (prefix.to_owned(), after.map(ToOwned::to_owned));
+        let prefix = prefix.to_owned();
+        let after = after.map(ToOwned::to_owned);
         self.ask(move |answer| Request::List { prefix, after, limit, values: true, answer }).boxed()
     }
 
@@ -177,7 +178,8 @@ impl MetadataStore for RedbStore {
         after: Option<&'a str>,
         limit: usize,
     ) -> MetaFuture<'a, Vec<ListedKey>> {
-        let (prefix, after) = (prefix.to_owned(), after.map(ToOwned::to_owned));
+        let prefix = prefix.to_owned();
+        let after = after.map(ToOwned::to_owned);
         without_values(
             self.ask(move |answer| Request::List { prefix, after, limit, values: false, answer }).boxed(),
         )

@@ -126,7 +126,8 @@ impl Page {
     /// Encodes the page. Its media type is [`CONTENT_TYPE`](super::CONTENT_TYPE).
     #[must_use]
     pub fn encode(self) -> String {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         registry.register_collector(Box::new(Families(self.families)));
         prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
         text
@@ -166,7 +167,8 @@ mod tests {
 
     #[test]
     fn names_are_exported_unchanged_and_samples_are_grouped_by_family() {
-        let (mut page, labels) = (Page::default(), Labels::cluster("c"));
+        let mut page = Page::default();
+        let labels = Labels::cluster("c");
         page.gauge("a", "A gauge.", &labels.with("n", 1), 1.5);
         page.counter("b_total", "A counter.", &labels, 2.0);
         page.counter("c_times", "A counter with one of Pulsar's names.", &labels, 3.0);

@@ -86,13 +86,15 @@ impl LatencySummary {
 /// Interpolates a quantile within its bucket, as `histogram_quantile` does in Prometheus.
 fn estimate(buckets: &[(f64, u64)], quantile: f64) -> f64 {
     let rank = quantile * buckets.iter().map(|(_, count)| *count as f64).sum::<f64>();
-    let (mut lower, mut below) = (0.0, 0.0);
+    let mut lower = 0.0;
+    let mut below = 0.0;
     for &(upper, count) in buckets {
         let count = count as f64;
         if count > 0.0 && below + count >= rank {
             return if upper.is_finite() { lower + (upper - lower) * (rank - below) / count } else { lower };
         }
-        (lower, below) = (upper, below + count);
+        lower = upper;
+        below = below + count;
     }
     f64::NAN
 }
@@ -110,7 +112,8 @@ mod tests {
 
     #[test]
     fn quantiles_cover_the_last_minute_and_totals_cover_all_time() {
-        let (summary, median) = (LatencySummary::default(), r#"t{cluster="c",quantile="0.5"}"#);
+        let summary = LatencySummary::default();
+        let median = r#"t{cluster="c",quantile="0.5"}"#;
         summary.observe(Duration::from_millis(200), 10);
         assert_eq!(scrape(&summary, 15, median).round(), 175.0);
         assert_eq!(scrape(&summary, 30, median).round(), 175.0);

@@ -83,8 +83,8 @@ fn server_config(
     let verifier = match ca {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(ca) => {
-            let (roots, algorithms) =
-                (Arc::new(pem::roots(ca)?), provider().signature_verification_algorithms);
+            let roots = Arc::new(pem::roots(ca)?);
+            let algorithms = provider().signature_verification_algorithms;
             let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
             let builder = if required { builder } else { builder.allow_unauthenticated() };
             let standard = builder.build().map_err(|error| ca.invalid(error))?;

@@ -96,6 +96,7 @@ fn params(common_name: &str, hosts: &[&str], now: SystemTime) -> Result<Certific
     let mut params = CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>())?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    (params.not_before, params.not_after) = ((now - BACKDATE).into(), (now + VALIDITY).into());
+    params.not_before = (now - BACKDATE).into();
+    params.not_after = (now + VALIDITY).into();
     Ok(params)
 }

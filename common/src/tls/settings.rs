@@ -94,7 +94,8 @@ impl Settings {
         }
         let read =
             |path| File::read(path).and_then(|file| pem::certificates(&file)).map_err(|e| e.to_string());
-        let (clients, cluster) = (read(&self.ca_file)?, read(&self.cluster_ca_file)?);
+        let clients = read(&self.ca_file)?;
+        let cluster = read(&self.cluster_ca_file)?;
         if clients.iter().any(|certificate| cluster.contains(certificate)) {
             return Err(
                 "ca_file and cluster_ca_file share a certificate, so clients could connect to bookies. \

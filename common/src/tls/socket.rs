@@ -91,7 +91,9 @@ mod tests {
             peer.write_all(&sent).await.unwrap();
             peer.shutdown().await.unwrap();
         };
-        let (mut received, mut piece, mut has_read_ahead) = (Vec::new(), [0; 4096], false);
+        let mut received = Vec::new();
+        let mut piece = [0; 4096];
+        let mut has_read_ahead = false;
         let receive = async {
             while let count @ 1.. = socket.read(&mut piece).await.unwrap() {
                 received.extend_from_slice(&piece[..count]);

@@ -27,9 +27,10 @@ impl Files {
 
 /// Files, a CA, the path of its certificate, and a server certificate for `localhost`.
 fn setup() -> (Files, Authority, PathBuf, KeyPairFiles) {
-    let (files, ca) = (Files(tempfile::tempdir().unwrap()), Authority::new("ca", SystemTime::now()).unwrap());
-    let (ca_file, server) =
-        (files.write("ca.pem", &ca.cert()), files.pair("server", ca.server("s", &["localhost"])));
+    let files = Files(tempfile::tempdir().unwrap());
+    let ca = Authority::new("ca", SystemTime::now()).unwrap();
+    let ca_file = files.write("ca.pem", &ca.cert());
+    let server = files.pair("server", ca.server("s", &["localhost"]));
     (files, ca, ca_file, server)
 }
 
@@ -108,7 +109,8 @@ async fn many_records_arrive_intact_and_a_close_without_notice_is_the_end_of_the
     let connector = Connector::load(&ca_file, None, &[]).unwrap();
     let (server, mut client) = handshake(&acceptor, &connector, "localhost").await.unwrap();
     let sent: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
-    let ((mut read, _write), mut received) = (server.into_split(), Vec::new());
+    let (mut read, _write) = server.into_split();
+    let mut received = Vec::new();
     let send = async {
         client.write_all(&sent).await.unwrap();
         client.flush().await.unwrap();

@@ -43,7 +43,8 @@ fn elements<const N: usize>(mut der: &[u8]) -> Option<[&[u8]; N]> {
     let mut contents = [&der[..0]; N];
     for content in &mut contents {
         let (rest, element) = Any::from_der(der).ok()?;
-        (der, *content) = (rest, element.data);
+        der = rest;
+        *content = element.data;
     }
     der.is_empty().then_some(contents)
 }

@@ -257,7 +257,8 @@ proptest! {
         for (send, metadata, payload) in &sends {
             encode_with_payload(&send_command(send.clone()), metadata, payload, &mut stream);
         }
-        let (mut buf, mut frames) = (BytesMut::new(), 0);
+        let mut buf = BytesMut::new();
+        let mut frames = 0;
         for chunk in stream.chunks(step) {
             buf.extend_from_slice(chunk);
             while let Some(frame) = next_frame(&mut buf, FrameLimits::default()).unwrap() {
@@ -311,8 +312,11 @@ proptest! {
         prop_assert!(full.replicate_to.iter().all(|cluster| is_addressed_to(&copy, cluster)));
         prop_assert_eq!(is_addressed_to(&copy, "a cluster that is not listed"), full.replicate_to.is_empty());
         full.properties.push(KeyValue { key: SOURCE_POSITION.into(), value: format!("{}:{}", at.0, at.1) });
-        (full.replicated_from, full.schema_version) = (Some("east".into()), Some("v".into()));
-        (full.marker_type, full.txnid_least_bits, full.txnid_most_bits) = (None, None, None);
+        full.replicated_from = Some("east".into());
+        full.schema_version = Some("v".into());
+        full.marker_type = None;
+        full.txnid_least_bits = None;
+        full.txnid_most_bits = None;
         prop_assert_eq!(MessageMetadata::decode(&copy[..]), Ok(full));
     }
 

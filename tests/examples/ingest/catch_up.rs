@@ -56,16 +56,21 @@ impl Reader {
 pub(crate) async fn drain(args: Args) -> Result<()> {
     let words: Vec<&str> = args.of.split(' ').collect();
     let [address, incarnation, first, entries] = words[..] else { bail!("--of wants four words") };
-    let (first, entries): (u64, u64) = (first.parse()?, entries.parse()?);
+    let first: u64 = first.parse()?;
+    let entries: u64 = entries.parse()?;
     let name = args.dir.file_name().and_then(|name| name.to_str()).context("a directory with a name")?;
     let to = BookieRef {
         id: BookieId::new(name).context("a name for a bookie")?,
         incarnation: Incarnation(incarnation.parse()?),
     };
     let load = Load::new(address.to_owned(), to, 0, first);
-    let (stop, bytes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let bytes = Arc::new(AtomicU64::new(0));
     let reading = |n: u64| {
-        let (rpc, to, stop, bytes) = (load.rpc(), load.to(), stop.clone(), bytes.clone());
+        let rpc = load.rpc();
+        let to = load.to();
+        let stop = stop.clone();
+        let bytes = bytes.clone();
         tokio::spawn(async move {
             for ledger in (0..LEDGERS).filter(|ledger| ledger % READERS == n).cycle() {
                 read_ledger(&*rpc, &to, LedgerId(first + ledger), entries / LEDGERS, &stop, &bytes).await?;
@@ -118,7 +123,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let node = Node::start(&dir, args.shards)?;
     let mut load = Load::new(node.address.clone(), node.store.clone(), SIZE, 1);
     let wanted = (args.gb * 1e9) as u64 / SIZE as u64;
-    let (mut there, mut capacity) = (0, 0.0_f64);
+    let mut there = 0;
+    let mut capacity = 0.0_f64;
     while there < wanted {
         let taken = load.run(2, None).await?;
         there += taken.entries;

@@ -47,14 +47,17 @@ fn add(ledger: u64) -> Add {
 
 /// Adds one entry of 100 bytes to each of `count` ledgers.
 async fn open_all(node: &Node, count: u64) -> Result<Duration> {
-    let (tasks, address) = (TaskGroup::new(), node.address.clone());
+    let tasks = TaskGroup::new();
+    let address = node.address.clone();
     let config = grpc::Config::new(crate::node::CLUSTER, "ingest");
     let rpc = GrpcBookies::new(config, Arc::new(move |_| Some(address.clone())), tasks.clone());
-    let (room, failed) = (Arc::new(Semaphore::new(WINDOW)), Arc::new(Mutex::new(None)));
+    let room = Arc::new(Semaphore::new(WINDOW));
+    let failed = Arc::new(Mutex::new(None));
     let begun = Instant::now();
     for ledger in 1..=count {
         room.acquire().await?.forget();
-        let (room, failed) = (room.clone(), failed.clone());
+        let room = room.clone();
+        let failed = failed.clone();
         let done = move |result: Result<(), _>| {
             if let Err(error) = result {
                 *failed.lock() = Some(format!("{error:?}"));

@@ -34,7 +34,8 @@ pub(crate) async fn serve(args: &Args) -> Result<()> {
     let mut config = config(name, &args.dir, args.shards)?;
     config.journal_dirs.extend(args.journal.as_ref().map(|journal| journal.join(name)));
     let settings = service::Config::new(&config);
-    let (edge, storage) = (TaskGroup::new(), TaskGroup::new());
+    let edge = TaskGroup::new();
+    let storage = TaskGroup::new();
     let bookie = Bookie::open(config, RealDisk::shared(), SystemClock::shared(), &storage)?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     say(&format!("ready {} {}", listener.local_addr()?, bookie.incarnation().0))?;

@@ -21,12 +21,15 @@ pub(crate) fn synced_writes(dir: &Path, size: usize, in_flight: usize, secs: u64
     }
     plain.sync_data()?;
     let file = RealDisk.open(&path, OpenMode::JournalDirect)?;
-    let (next, written) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let next = Arc::new(AtomicU64::new(0));
+    let written = Arc::new(AtomicU64::new(0));
     let begun = Instant::now();
     let until = begun + Duration::from_secs(secs);
     let threads: Vec<_> = (0..in_flight)
         .map(|_| {
-            let (file, next, written) = (file.clone(), next.clone(), written.clone());
+            let file = file.clone();
+            let next = next.clone();
+            let written = written.clone();
             std::thread::spawn(move || writer(&*file, size, until, &next, &written))
         })
         .collect();
@@ -46,7 +49,8 @@ pub(crate) fn synced_writes_on_busy_cores(
     in_flight: usize,
     secs: u64,
 ) -> Result<f64> {
-    let (cores, done) = (std::thread::available_parallelism()?.get(), AtomicBool::new(false));
+    let cores = std::thread::available_parallelism()?.get();
+    let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..cores {
             scope.spawn(|| {
@@ -70,7 +74,8 @@ fn writer(
 ) -> Result<()> {
     let mut buf = AlignedBuf::zeroed(size);
     buf.as_mut_slice().fill(7);
-    let (len, places) = (buf.len() as u64, FILE / buf.len() as u64);
+    let len = buf.len() as u64;
+    let places = FILE / buf.len() as u64;
     while Instant::now() < until {
         let at = next.fetch_add(1, Ordering::Relaxed) % places * len;
         file.write_all_at(buf.as_slice(), at)?;

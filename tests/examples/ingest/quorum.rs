@@ -146,7 +146,8 @@ async fn write(
     let mut writer =
         client.writer(plan, revision, Arc::new(move |event: WriterEvent| drop(tell.send(event))));
     let window = (WINDOW_BYTES / payload.len().max(1) as u64).clamp(1, WINDOW);
-    let (mut sent, mut acked) = (0, 0);
+    let mut sent = 0;
+    let mut acked = 0;
     loop {
         let sending = Instant::now() < until;
         // Wait until all adds are acknowledged, or they would be charged to the next measurement.

@@ -41,7 +41,8 @@ async fn round(args: &Args, node: &mut Node, size: usize) -> Result<Round> {
     let half = load.run(args.secs, Some(rate / 2.0)).await?.latency_us;
     load.end().await;
     let dir = args.journal.as_ref().unwrap_or(&args.dir).clone();
-    let (bytes, each) = (batch as usize, args.secs.div_ceil(2));
+    let bytes = batch as usize;
+    let each = args.secs.div_ceil(2);
     let probes = move || {
         anyhow::Ok([
             probe::synced_writes(&dir, bytes, 1, each)?,
@@ -96,7 +97,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         let mut rounds = Vec::new();
         for n in 0..args.rounds {
             let round = round_of_new_store(&args, size).await?;
-            let (journal, disk) = (round.journal / 1e6, round.disk[0] / 1e6);
+            let journal = round.journal / 1e6;
+            let disk = round.disk[0] / 1e6;
             writeln!(
                 std::io::stderr(),
                 "{size} bytes, round {n}: journal {journal:.0} MB/s, loop {disk:.0}: {:.2}",

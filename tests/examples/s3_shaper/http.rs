@@ -122,7 +122,8 @@ impl Conn {
                     }
                     let (line, size) = self.chunk_size().await?;
                     // The size line, the chunk, and the CRLF after it.
-                    (*left, *last) = ((line + size + 2) as u64, size == 0);
+                    *left = (line + size + 2) as u64;
+                    *last = size == 0;
                 }
                 left
             }

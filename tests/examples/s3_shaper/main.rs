@@ -38,9 +38,11 @@ async fn run(upstream: u16) -> Result<()> {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
     let port = listener.local_addr()?.port();
     writeln!(std::io::stdout(), "ready {port}")?;
-    let (tasks, shared) = (TaskGroup::new(), Arc::new(Shared::default()));
+    let tasks = TaskGroup::new();
+    let shared = Arc::new(Shared::default());
     loop {
-        let (client, shared) = (listener.accept().await?.0, shared.clone());
+        let client = listener.accept().await?.0;
+        let shared = shared.clone();
         client.set_nodelay(true)?;
         tasks.spawn("client", OnFailure::Log, async move {
             // Either peer may disconnect at any time, which ends only this pair of connections.
@@ -112,7 +114,8 @@ async fn pass(
 
 /// Copies a body at `rate` bytes per second; 0 means unlimited.
 async fn copy(from: &mut Conn, to: &mut Conn, length: Length, rate: u64) -> Result<u64> {
-    let (begun, mut moved) = (Instant::now(), 0u64);
+    let begun = Instant::now();
+    let mut moved = 0u64;
     let mut body = length.body();
     while let Some(step) = from.body(&mut body, STEP).await? {
         moved += step.len() as u64;
@@ -147,7 +150,9 @@ async fn zeros(client: &mut Conn, bytes: u64, steering: &Steering) -> Result<()>
     let rate = steering.rate(Fate::Pass);
     tokio::time::sleep(steering.first_byte()).await;
     client.write(format!("HTTP/1.1 200 OK\r\nContent-Length: {bytes}\r\n\r\n").as_bytes()).await?;
-    let (begun, mut sent, zeros) = (Instant::now(), 0, vec![0; STEP]);
+    let begun = Instant::now();
+    let mut sent = 0;
+    let zeros = vec![0; STEP];
     while sent < bytes {
         let step = (bytes - sent).min(STEP as u64);
         sent += step;

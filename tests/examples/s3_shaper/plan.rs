@@ -146,7 +146,8 @@ impl Shared {
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
         let Some(begun) = self.1 else { return };
-        let (now, counts) = (Instant::now(), &mut self.0.0.lock().1);
+        let now = Instant::now();
+        let counts = &mut self.0.0.lock().1;
         counts.busy = counts.busy.saturating_sub(1);
         counts.busy_seconds += (now - begun).as_secs_f64();
         counts.last = Some(now);

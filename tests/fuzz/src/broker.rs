@@ -64,7 +64,8 @@ fn config() -> Config {
 
 impl Running {
     pub(crate) async fn start(security: Option<Security>) -> Self {
-        let (tasks, clock) = (TaskGroup::new(), SystemClock::shared());
+        let tasks = TaskGroup::new();
+        let clock = SystemClock::shared();
         let metadata: Arc<dyn MetadataStore> = Arc::new(MemoryStore::new(clock.clone()));
         let config = config();
         let keys = Keys::new(&config.cluster);

@@ -45,7 +45,8 @@ fn arrival(data: &[u8]) {
     let piece = data.first().map_or(1, |byte| usize::from(*byte) % 37 + 1);
     for max_frame in [64 << 10, FrameLimits::default().max_frame] {
         let limits = FrameLimits { max_frame };
-        let (mut whole, mut pieces) = (Vec::new(), Vec::new());
+        let mut whole = Vec::new();
+        let mut pieces = Vec::new();
         let good = cut(&mut BytesMut::from(data), limits, &mut whole);
         let mut buffer = BytesMut::new();
         let still_good = data.chunks(piece).all(|chunk| {

@@ -222,7 +222,9 @@ fn damaged(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
 /// Writes an object with several ledgers from the input, corrupts it, and checks the entries that remain
 /// readable.
 fn damaged_together(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
-    let (mut written, mut object, mut rows) = (Vec::new(), Vec::new(), Vec::new());
+    let mut written = Vec::new();
+    let mut object = Vec::new();
+    let mut rows = Vec::new();
     let mut ledger = LedgerId(0);
     for _ in 0..input.int_in_range(2..=4_u8)? {
         ledger = LedgerId(ledger.0 + u64::from(input.int_in_range(1..=255_u8)?));
@@ -286,7 +288,8 @@ fn write(
     let mut writer = ObjectWriter::new(attributes, closed, block_bytes, compression);
     let mut object = writer.begin().to_vec();
     for entry in entries {
-        let (publish_ms, first_index) = (entry.id.0, MessageIndex(entry.id.0));
+        let publish_ms = entry.id.0;
+        let first_index = MessageIndex(entry.id.0);
         let block = writer.push(&IndexedEntry { entry: entry.clone(), publish_ms, first_index });
         object.extend(block.expect("ids follow each other").unwrap_or_default());
     }

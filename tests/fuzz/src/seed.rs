@@ -309,7 +309,8 @@ fn rpc() -> Seeds {
         timestamp_ms: 4,
         bytes_before: 5,
     };
-    let (id, payload) = (LedgerId(300), Bytes::from_static(b"payload"));
+    let id = LedgerId(300);
+    let payload = Bytes::from_static(b"payload");
     let entry = |at| Entry::new(id, EntryId(at), header, payload.clone());
     let add = Add {
         ledger: id,
@@ -358,7 +359,8 @@ fn objects() -> Seeds {
     let trailer = Trailer::open(&object).expect("the golden object is sound");
     let mut footer = object[trailer.footer_offset as usize..object.len() - TRAILER_LEN].to_vec();
     let index = Footer::open(&footer, &trailer).expect("the golden object is sound");
-    (footer[12], footer[13]) = (index.rows.len() as u8, trailer.ledger.0 as u8);
+    footer[12] = index.rows.len() as u8;
+    footer[13] = trailer.ledger.0 as u8;
     let mut seeds = noise(12, 200);
     for (nth, row) in index.rows.iter().enumerate() {
         let block = &object[row.offset as usize..row.range().end as usize];

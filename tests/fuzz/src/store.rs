@@ -214,7 +214,8 @@ fn starts(bytes: &[u8]) -> Vec<usize> {
 fn check(steps: &Steps, excuse: Excuse) {
     for ledger in 1..=LEDGERS {
         for id in 0..ENTRIES {
-            let (first, last) = (EntryId(id), EntryId(ENTRIES));
+            let first = EntryId(id);
+            let last = EntryId(ENTRIES);
             let class = ReadClass::Tail;
             let read = Read { ledger: LedgerId(ledger), first, last, bytes_max: 400, class };
             match steps.read(read) {

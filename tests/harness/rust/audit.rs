@@ -62,7 +62,8 @@ impl Auditor {
     /// etcd is unreachable, or a certificate is unusable.
     pub async fn with_tls(etcd: String, tls: &tls::Settings) -> Result<Self> {
         let rpc = grpc::Config { tls: MutualTls::load(tls)?, ..grpc::Config::new("local", "audit") };
-        let (tasks, keys) = (TaskGroup::new(), Keys::new("local"));
+        let tasks = TaskGroup::new();
+        let keys = Keys::new("local");
         let store = Arc::new(EtcdStore::connect(Config::plain(vec![etcd]), &tasks).await?);
         let registry = Registry::start(store.clone(), keys.clone(), &tasks).await?;
         let bookies = GrpcBookies::new(rpc, registry.resolve(), tasks.clone());
@@ -168,7 +169,8 @@ impl Auditor {
         let mut seen = Bytes::default();
         for ledger in self.ledgers().await? {
             seen.ledgers += 1;
-            let (mut known, unreadable) = (BTreeMap::new(), seen.unreadable.len());
+            let mut known = BTreeMap::new();
+            let unreadable = seen.unreadable.len();
             for (at, fragment) in ledger.fragments.iter().enumerate() {
                 let Some(ids) = ids_of(&ledger, at) else { continue };
                 for (slot, member) in fragment.ensemble.iter().enumerate() {

@@ -149,7 +149,8 @@ impl Client {
     /// # Errors
     /// The broker refuses or does not answer.
     pub fn producer(&mut self, topic: &str, name: &str) -> Result<u64> {
-        let (producer_id, request_id) = (self.id(), self.id());
+        let producer_id = self.id();
+        let request_id = self.id();
         self.send(&command(Type::Producer, |c| {
             c.producer = Some(Box::new(wire::CommandProducer {
                 topic: topic.to_owned(),
@@ -215,7 +216,8 @@ impl Client {
         count: usize,
         limit: Duration,
     ) -> Result<Vec<Received>> {
-        let (consumer_id, request_id) = (self.id(), self.id());
+        let consumer_id = self.id();
+        let request_id = self.id();
         self.send(&command(Type::Subscribe, |c| {
             c.subscribe = Some(Box::new(wire::CommandSubscribe {
                 topic: topic.to_owned(),

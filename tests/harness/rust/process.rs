@@ -131,7 +131,8 @@ impl Standalone {
             bail!("no ready line: {text:?}")
         };
         ensure!(Path::new(dir) == data_dir, "the ready line names {dir}");
-        (server.pulsar, server.http) = ((*pulsar).to_owned(), (*http).to_owned());
+        server.pulsar = (*pulsar).to_owned();
+        server.http = (*http).to_owned();
         server.tls_urls = tls.iter().map(|url| (*url).to_owned()).collect();
         Ok(server)
     }
@@ -294,7 +295,8 @@ fn must_refuse(mut command: Command) -> Result<String> {
     let mut child = command.spawn()?;
     let status = wait(&mut child)?;
     let Output { stdout, stderr, .. } = child.wait_with_output()?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+    let stdout = String::from_utf8_lossy(&stdout);
+    let stderr = String::from_utf8_lossy(&stderr);
     ensure!(!status.success(), "it ended with success: {stdout}{stderr}");
     ensure!(!stdout.contains("ready:"), "it said it was ready: {stdout}");
     Ok(stderr.into_owned())

@@ -32,7 +32,8 @@ impl Server {
     /// # Errors
     /// The store does not open or a port cannot be bound.
     pub async fn start(dir: &Path) -> Result<Self> {
-        let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
+        let clock = SystemClock::shared();
+        let tasks = TaskGroup::new();
         let config = Config::default();
         let id = BookieId::new("bookie-0").context("a name")?;
         let store = geminga_bookie::Config::new(id, dir.to_path_buf(), &config.cluster);
@@ -50,8 +51,8 @@ impl Server {
             rng: Rng::from_system(),
             tasks: tasks.clone(),
         });
-        let (pulsar, http) =
-            (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
+        let pulsar = TcpListener::bind("127.0.0.1:0").await?;
+        let http = TcpListener::bind("127.0.0.1:0").await?;
         let address = pulsar.local_addr()?.to_string();
         let deps = Deps::alone(metadata, Arc::new(ledgers), &tasks, &address).await;
         let broker = Broker::start(config, deps).await?;

@@ -66,7 +66,9 @@ impl RemoteBookies {
         unanswered: T,
         serve: impl FnOnce(&MemoryBookies, &BookieRef) -> BoxFuture<'static, T> + Send + 'static,
     ) -> BoxFuture<'static, T> {
-        let (bookies, bookie, timeout) = (self.bookies.clone(), to.clone(), self.config.control_deadline);
+        let bookies = self.bookies.clone();
+        let bookie = to.clone();
+        let timeout = self.config.control_deadline;
         let request = Request {
             from: &self.process,
             to: Node::Bookie(self.index(to)),
@@ -83,7 +85,9 @@ impl RemoteBookies {
 
 impl BookieRpc for RemoteBookies {
     fn add(&self, to: &BookieRef, add: Add, done: AddDone) {
-        let (bookies, bookie, index) = (self.bookies.clone(), to.clone(), self.index(to));
+        let bookies = self.bookies.clone();
+        let bookie = to.clone();
+        let index = self.index(to);
         if add.term > Term(1) && !is_recovery(add.term) {
             count(Seen::AddedToResumedLedger);
         }

@@ -51,7 +51,8 @@ pub(crate) struct Broker {
 }
 
 async fn deps(id: &str, process: &Arc<Process>, bookies: MemoryBookies) -> Option<(Deps, Registry)> {
-    let (tasks, clock) = (TaskGroup::with_scheduler(Some(process.clone())), Arc::new(SimClock));
+    let tasks = TaskGroup::with_scheduler(Some(process.clone()));
+    let clock = Arc::new(SimClock);
     let metadata = Arc::new(RemoteStore { store: STORE.clone(), route: process.clone() });
     let addresses =
         Addresses { pulsar: format!("pulsar://{id}"), http: format!("http://{id}"), ..Addresses::default() };
@@ -130,8 +131,9 @@ impl Broker {
         let formats = EntryFormats(vec![Arc::new(PulsarFormat), Arc::new(MqttFormat)]);
         let core =
             Core::start(plan().config.clone(), deps, Plugins { formats, ..Plugins::default() }).await.ok()?;
-        let (queues, leases, mqtt) =
-            (Queues::start(&core, queue_protocol), Leases::start(&core), MqttServer::start(&core));
+        let queues = Queues::start(&core, queue_protocol);
+        let leases = Leases::start(&core);
+        let mqtt = MqttServer::start(&core);
         core.rpc().transport.get_or_init(|| Box::new(Link(process.clone())));
         let kafka = GroupPort::start(core.clone(), NAMESPACE).await;
         count_first(core.tasks(), core.isolation(), |it| *it, Seen::Isolated);

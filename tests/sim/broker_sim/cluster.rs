@@ -52,7 +52,8 @@ pub(crate) async fn start(queue_protocol: Weak<dyn Protocol>) {
     until(|| running().len() == plan().brokers).await;
     let first = &running()[0];
     let mut policies = first.admin.namespaces().initial_policies();
-    (policies.bundles, policies.deduplication_enabled) = (BundlesData::equal(plan().bundles), Some(true));
+    policies.bundles = BundlesData::equal(plan().bundles);
+    policies.deduplication_enabled = Some(true);
     first.admin.namespaces().create_namespace(&namespace(), &policies).await.unwrap();
     // The brokers learn of the namespace, and ping each other.
     sleep_ms(500).await;

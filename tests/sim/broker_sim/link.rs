@@ -85,8 +85,8 @@ impl PeerLink for Link {
             Some(_) => None,
             None => Some(Step::Data),
         };
-        let (accepted, no_answer) =
-            (accept(address.to_owned()), || CallError::NoAnswer("no answer".to_owned()));
+        let accepted = accept(address.to_owned());
+        let no_answer = || CallError::NoAnswer("no answer".to_owned());
         let response = self.request(address, timeout, step).send(Box::pin(async move {
             let (process, core) = accepted.await?;
             let answer = process.run("call", core.rpc().answer(service, request).boxed()).await;
@@ -103,11 +103,13 @@ impl StreamTransport for Link {
                 self.request(address, CONNECT_TIMEOUT, None).send(accept(address.to_owned()).boxed()).await;
             let (peer, core) =
                 accepted.ok_or_else(|| CallError::NotSent("no connection in time".to_owned()))??;
-            let ([(client, near), (far, server)], from): (_, Node) =
-                ([PIPE_BYTES; 2].map(duplex), self.0.node);
+            let [(client, near), (far, server)] = [PIPE_BYTES; 2].map(duplex);
+            let from: Node = self.0.node;
             let carry = async move {
                 transit((from, peer.node)).await;
-                let (rpc, near, far) = (core.rpc().clone(), split(near), split(far));
+                let rpc = core.rpc().clone();
+                let near = split(near);
+                let far = split(far);
                 let serve = async move { rpc.accept(service, header, Box::new(server)).map(drop).await };
                 core.tasks().spawn("stream", OnFailure::Log, serve);
                 join(pump((from, peer.node), near.0, far.1), pump((peer.node, from), far.0, near.1)).await;

@@ -74,7 +74,9 @@ impl Route for Arc<Process> {
 
     /// After a long partition, the watch has missed events.
     fn carry_events(&self, mut events: WatchStream) -> WatchStream {
-        let ((forward, forwarded), node, mut batch) = (tokio::sync::mpsc::channel(16), self.node, Vec::new());
+        let (forward, forwarded) = tokio::sync::mpsc::channel(16);
+        let node = self.node;
+        let mut batch = Vec::new();
         spawn(async move {
             while !forward.is_closed() && events.recv_many(&mut batch, 1024).await > 0 {
                 let sent = now();

@@ -111,8 +111,10 @@ impl Request<'_> {
     }
 
     fn exchange(self, serve: BoxFuture<'static, ()>) -> BoxFuture<'static, bool> {
-        let (from, to, at, deadline) =
-            (self.from.node, self.to, arrival((self.from.node, self.to)), Instant::now() + self.timeout);
+        let from = self.from.node;
+        let to = self.to;
+        let at = arrival((self.from.node, self.to));
+        let deadline = Instant::now() + self.timeout;
         let fault = self.step.filter(|_| !self.from.is_dead()).and_then(fault_at);
         let (answer, answered) = oneshot::channel();
         if !self.from.is_dead() && !matches!(fault, Some(StepFault::CrashBefore | StepFault::RequestLost)) {

@@ -40,8 +40,8 @@ struct Probe(Publisher, Receiver);
 
 impl Probe {
     async fn connect(broker: &Broker) -> Self {
-        let (topic, client) =
-            (broker.leases.topic(&broker.session, &topic("probe")), broker.leases.client("probe", "1"));
+        let topic = broker.leases.topic(&broker.session, &topic("probe"));
+        let client = broker.leases.client("probe", "1");
         let name = SubscriptionName::parse("s").unwrap();
         let options = SubscribeOptions { name, durable: true, fifo: false, start: Start::Earliest };
         let mut receiver = topic.receiver(&client, options, ms(60_000)).await.unwrap();
@@ -51,7 +51,8 @@ impl Probe {
 
     /// Publishes a message and receives it.
     async fn round_trip(&mut self, limit_ms: u64) {
-        let (started, payload) = (now(), format!("{:?}", now()));
+        let started = now();
+        let payload = format!("{:?}", now());
         let round_trip = async {
             let message = Message { payload: payload.clone().into(), ..Message::default() };
             self.0.publish(&[message], PublishOptions::default()).await.unwrap();
@@ -67,9 +68,11 @@ impl Probe {
 
 pub(crate) async fn run(outage: Outage) {
     // The namespace has one bundle.
-    let ((_, before), mut all) = (owner_of(&topic("probe")).unwrap(), running());
+    let (_, before) = owner_of(&topic("probe")).unwrap();
+    let mut all = running();
     all.sort_by_key(|it| it.process.id != before.process);
-    let (owner, mut probe) = (&all[0].process, Probe::connect(&all[1]).await);
+    let owner = &all[0].process;
+    let mut probe = Probe::connect(&all[1]).await;
     probe.round_trip(1000).await;
     sleep_ms(1000).await;
     pause(1000).await;

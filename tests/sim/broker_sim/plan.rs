@@ -167,15 +167,18 @@ impl Plan {
         };
         plan.config.balancer.cooldown_ms = one_of(rng, &[0, 60_000]);
         if plan.script.is_some() {
-            let (faults, config) = (Fault::ALL.to_vec(), Config::default());
+            let faults = Fault::ALL.to_vec();
+            let config = Config::default();
             let brokers = if steps.is_none() && seed % 2 == 1 { 5 } else { 3 };
             return Self { brokers, bookies: 3, bundles: 1, latency_max_ms: 2, faults, config, ..plan };
         }
         // Among many other faults, all brokers are usually affected alike.
         if seed % 7 == 2 && variant.is_empty() {
-            (plan.brokers, plan.faults) = (plan.brokers.max(3), vec![Fault::Move, Fault::LongCut]);
+            plan.brokers = plan.brokers.max(3);
+            plan.faults = vec![Fault::Move, Fault::LongCut];
         }
-        let (end_ms, gap_ms) = (one_of(rng, &[10_000, 20_000, 30_000]), one_of(rng, &[400, 1500, 3000]));
+        let end_ms = one_of(rng, &[10_000, 20_000, 30_000]);
+        let gap_ms = one_of(rng, &[400, 1500, 3000]);
         plan.schedule =
             (0..end_ms / gap_ms).map(|_| (rng.below(end_ms), one_of(rng, &plan.faults))).collect();
         plan

@@ -44,7 +44,8 @@ fn every_step(variant: &str, steps_min: u64) -> Vec<String> {
 
 /// Makes the balancer move the namespace to a broker.
 async fn isolate(broker: &str) {
-    let (namespaces, primary) = (vec![NAMESPACE.to_owned()], vec![broker.trim_end_matches(":1").to_owned()]);
+    let namespaces = vec![NAMESPACE.to_owned()];
+    let primary = vec![broker.trim_end_matches(":1").to_owned()];
     let policy = IsolationPolicy {
         namespaces,
         primary,
@@ -60,7 +61,8 @@ async fn isolate(broker: &str) {
 pub(crate) async fn run(operation: Operation) {
     sleep_ms(500).await;
     // The namespace has one bundle.
-    let ((bundle, before), mut brokers) = (owner_of(&topic("any")).unwrap(), running());
+    let (bundle, before) = owner_of(&topic("any")).unwrap();
+    let mut brokers = running();
     brokers.sort_by_key(|it| it.process.id != before.process);
     let [owner, successor, third] = &brokers[..] else { unreachable!("a script has three brokers") };
     let kind = if operation == Operation::TransactionSteps {

@@ -116,7 +116,8 @@ pub(crate) fn all() -> BTreeMap<Site, String> {
         }
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../bookie/src");
-    let (mut files, mut sites) = (Vec::new(), BTreeMap::new());
+    let mut files = Vec::new();
+    let mut sites = BTreeMap::new();
     walk(&root, &mut files);
     for path in files.iter().filter(|path| !path.ends_with("tests.rs")) {
         let text = std::fs::read_to_string(path).unwrap();

@@ -120,7 +120,8 @@ pub(crate) fn open(disk: &SimDisk, config: &Config) -> Result<Steps, OpenError> 
 }
 
 fn read(steps: &Steps, ledger: u64, id: u64) -> ReadAnswer {
-    let (first, bytes_max) = (EntryId(id), 1);
+    let first = EntryId(id);
+    let bytes_max = 1;
     steps.read(Read { ledger: LedgerId(ledger), first, last: first, bytes_max, class: ReadClass::Tail })
 }
 
@@ -250,7 +251,8 @@ fn dead(steps: &mut Steps, ledger: u64, excused: bool, bad: &mut Vec<String>) {
 fn stale_add(steps: &mut Steps, ledger: u64, term: u64) -> Option<Result<(), AddError>> {
     let told = Arc::new(Mutex::new(None));
     let tell = told.clone();
-    let (term, entries) = (Term(term), Vec::new());
+    let term = Term(term);
+    let entries = Vec::new();
     let add = Add { ledger: LedgerId(ledger), term, lac: None, lafr: None, attributes: None, entries };
     steps.add(add, Box::new(move |result| *tell.lock().unwrap() = Some(result)));
     told.lock().unwrap().take()

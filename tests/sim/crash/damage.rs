@@ -35,7 +35,8 @@ pub(crate) fn damage(run: &Recorded, seed: u64, count: u64, report: &mut Report)
             let (path, len) = &files[rng.below(files.len() as u64) as usize];
             // Footers are small but important, so they get half of the flips in segments.
             let back = if path.extension().is_some_and(|e| e == "seg") && n % 2 == 1 { FOOTER } else { *len };
-            let (byte, bit) = (len - 1 - rng.below(back.min(*len)), rng.below(8) as u8);
+            let byte = len - 1 - rng.below(back.min(*len));
+            let bit = rng.below(8) as u8;
             disk.flip(path, byte, bit);
             format!("seed {seed} flip {}:{byte}.{bit}", path.display())
         };
@@ -101,7 +102,8 @@ pub(crate) fn lose(disk: &SimDisk, what: u64) -> &'static str {
 /// Checks that scrubbing, deletion and merging do not harm a corrupt store, and that it serves again after
 /// promotion (a restart under a new incarnation).
 fn keep_house(mut steps: Steps, disk: &SimDisk, run: &Recorded, expected: &Expected, n: u64) -> Vec<String> {
-    let (health, incarnation) = (steps.health(), steps.incarnation());
+    let health = steps.health();
+    let incarnation = steps.incarnation();
     let mut expected = expected.clone();
     if n.is_multiple_of(2) {
         steps.scrub(u64::MAX);

@@ -143,12 +143,14 @@ fn explore(config: &Config, states: u64, checkpoint_suffix: &str) {
     let target = std::env::var("GEMINGA_CRASH_STATES").ok().and_then(|n| n.parse().ok()).unwrap_or(states);
     let kept = std::env::var("GEMINGA_CRASH_CHECKPOINT").ok().map(|file| file + checkpoint_suffix);
     let seed = kept.as_ref().and_then(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
-    let (mut states, mut seed) = (0, seed.unwrap_or(1));
+    let mut states = 0;
+    let mut seed = seed.unwrap_or(1);
     let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
     while states < target {
         let (report, next) = enumerate(config, (target - states).min(20_000), seed, None);
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
-        (states, seed) = (states + report.states, next);
+        states = states + report.states;
+        seed = next;
         report.kinds.iter().for_each(|(kind, n)| *kinds.entry(kind).or_default() += n);
         if let Some(file) = &kept {
             checkpoint::replace(std::path::Path::new(file), &seed.to_string());
@@ -177,8 +179,12 @@ fn files_that_nothing_lists_stay() {
 /// Checks that the random workloads still reach rare store operations, such as recycling journal files.
 #[test]
 fn workloads_reach_every_path() {
-    let (mut rolled, mut recycled, mut flushed, mut deleted) = (0, 0, 0, 0);
-    let (mut done, mut full) = (StoreStats::default(), 0);
+    let mut rolled = 0;
+    let mut recycled = 0;
+    let mut flushed = 0;
+    let mut deleted = 0;
+    let mut done = StoreStats::default();
+    let mut full = 0;
     for seed in 1..=40 {
         let run = record(&config(), seed, Fault::None);
         let files = run.end.files();

@@ -31,13 +31,15 @@ pub(crate) fn enumerate() -> Report {
 fn record(deletion: Deletion, seed: u64) -> Recorded {
     let mut config = if deletion == Deletion::Punched { sharded() } else { config() };
     config.write_cache *= 4;
-    (config.watermarks.no_new_ledgers, config.watermarks.reopen_new_ledgers) = (2, 1);
+    config.watermarks.no_new_ledgers = 2;
+    config.watermarks.reopen_new_ledgers = 1;
     if deletion == Deletion::Rewritten {
         config.punch_bytes = 1 << 20;
     }
     let disk = SimDisk::new();
     drop(open(&disk, &config).expect("formats"));
-    let (start, disk) = (disk.fork(), disk.fork());
+    let start = disk.fork();
+    let disk = disk.fork();
     disk.record();
     let mut run = Run::new(disk.clone(), config.clone(), seed);
     let ids: Vec<u64> = (0..30).collect();

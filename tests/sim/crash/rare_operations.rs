@@ -66,7 +66,8 @@ pub(crate) fn large_flush(report: &mut Report) {
     run.settle();
     let story = run.story.lock().unwrap().clone();
     assert!(story.iter().all(|asked| asked.acked.is_some()), "all of it fits");
-    let (end, done) = (run.disk.clone(), run.done());
+    let end = run.disk.clone();
+    let done = run.done();
     drop(run);
     enumerate(Ceremony::LargeFlush, &Recorded { start, end, story, config, done }, 1, report);
 }

@@ -45,7 +45,8 @@ pub(crate) fn config() -> Config {
     config.journal_file_size_first = 32 << 10;
     config.batch_bytes = 1500;
     config.write_cache = 20_000;
-    (config.segment_files, config.footer_cache) = (2, 500);
+    config.segment_files = 2;
+    config.footer_cache = 500;
     config.block_bytes = 700;
     config.block_cache = 4096;
     config.ballast = 64 << 10;
@@ -126,7 +127,8 @@ impl Run {
     }
 
     fn acked(&self, at: usize) -> impl FnOnce() + Send + 'static {
-        let (story, disk) = (self.story.clone(), self.disk.clone());
+        let story = self.story.clone();
+        let disk = self.disk.clone();
         move || story.lock().unwrap()[at].acked = Some(disk.position())
     }
 
@@ -196,7 +198,8 @@ impl Run {
 
     fn reopen(&mut self) {
         self.done = self.done();
-        let (disk, config) = (self.disk.clone(), self.config.clone());
+        let disk = self.disk.clone();
+        let config = self.config.clone();
         // The old store must release its directory lock first.
         let blank = SimDisk::new();
         self.steps = Steps::open(config.clone(), Arc::new(blank), clock()).unwrap();

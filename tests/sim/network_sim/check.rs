@@ -108,7 +108,8 @@ impl Check {
     /// Checks the last entry with which a writer or a recovery closed a ledger.
     pub(crate) fn closed(&mut self, id: LedgerId, last: Option<EntryId>) {
         let ledger = self.ledgers.entry(id).or_default();
-        let (lac, before) = (ledger.lac, ledger.closed.replace(last));
+        let lac = ledger.lac;
+        let before = ledger.closed.replace(last);
         if before.is_some_and(|before| before != last) {
             self.broken(format!("I2: {id} is closed at {last:?}, and was closed at {before:?}"));
         }

@@ -32,7 +32,8 @@ impl Client {
             }
         };
         let rpc = GrpcBookies::new(transport(sim, name), registry.resolve(), tasks.clone());
-        let (health, quorum) = (rpc.health().clone(), sim.plan.quorum);
+        let health = rpc.health().clone();
+        let quorum = sim.plan.quorum;
         let placement =
             Arc::new(ZonePlacement::new(registry.clone(), Some(health), quorum.write(), sim.rng()));
         let ledgers = LedgerClient::new(LedgerClientDeps {

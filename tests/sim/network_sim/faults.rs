@@ -38,12 +38,14 @@ pub(crate) struct Faults {
 
 impl Faults {
     pub(crate) fn new(sim: Arc<Sim>) -> Self {
-        let (rng, down) = (sim.rng(), vec![false; sim.plan.bookies]);
+        let rng = sim.rng();
+        let down = vec![false; sim.plan.bookies];
         Self { sim, rng, ends: Vec::new(), next: 0, down, victim: None }
     }
 
     fn host(&mut self, with_owners: bool) -> String {
-        let (bookies, owners) = (self.sim.plan.bookies as u64, self.sim.plan.owners as u64);
+        let bookies = self.sim.plan.bookies as u64;
+        let owners = self.sim.plan.owners as u64;
         let dice = self.rng.below(bookies + if with_owners { owners } else { 0 });
         if dice < bookies { format!("b{dice}") } else { format!("o{}", dice - bookies) }
     }
@@ -99,7 +101,8 @@ impl Faults {
                 self.sim.machines.lock()[number].disk.fail_sync_in(syncs);
             }
             Fault::DiskFull => {
-                let (end, left) = (self.until(now, 4000), self.rng.below(100_000));
+                let end = self.until(now, 4000);
+                let left = self.rng.below(100_000);
                 self.sim.machines.lock()[number].disk.limit(Some(left));
                 self.ends.push((end, End::DiskFree(number)));
             }
@@ -228,7 +231,8 @@ impl Faults {
         if !self.may_damage(number) {
             return;
         }
-        let (dice, bit) = (self.rng.next_u64(), self.rng.below(8) as u8);
+        let dice = self.rng.next_u64();
+        let bit = self.rng.below(8) as u8;
         let disk = self.sim.machines.lock()[number].disk.clone();
         let segment = |path: &Path| path.extension().is_some_and(|extension| extension == "seg");
         let files: Vec<_> =

@@ -63,7 +63,8 @@ async fn close(sim: &Sim, client: &Client) -> bool {
         }
     };
     sim.check.lock().closed(current, recovered.closed.last);
-    (topic.epoch, topic.current) = (topic.epoch + 1, 0);
+    topic.epoch = topic.epoch + 1;
+    topic.current = 0;
     topic.closed.push(recovered.closed);
     let mut txn = Txn { compares: recovered.compares, ops: recovered.ops };
     txn.compares.push(Compare::ModRevision(KEY.into(), over));
@@ -120,7 +121,8 @@ async fn copies(client: &Client, ledger: &ClosedLedger, last: EntryId) -> Result
 /// Reads a whole ledger in order, retrying until the time limit.
 async fn read_back(client: &Client, view: &LedgerView, last: EntryId) -> Result<Vec<Entry>, String> {
     let mut entries = Vec::new();
-    let (mut next, until) = (EntryId(0), Instant::now() + PATIENCE);
+    let mut next = EntryId(0);
+    let until = Instant::now() + PATIENCE;
     while next <= last {
         match client.ledgers.read(view, next, last, 8 << 10, ReadClass::CatchUp).await {
             Ok(found) => {

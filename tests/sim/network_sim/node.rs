@@ -35,7 +35,8 @@ pub(crate) async fn node(sim: Arc<Sim>, number: usize) -> turmoil::Result {
             return std::future::pending().await;
         }
     };
-    let (health, boot) = (steps.health(), steps.boot());
+    let health = steps.health();
+    let boot = steps.boot();
     if health != Health::Serving {
         sim.check.lock().broken(format!("S9: a crash alone made b{number} {health:?}"));
     }
@@ -55,7 +56,8 @@ pub(crate) async fn node(sim: Arc<Sim>, number: usize) -> turmoil::Result {
         room: Default::default(),
     };
     register(&sim, number, LocalState { record, data_loss: false }).await;
-    let (writing, keeping) = (store.clone(), store.clone());
+    let writing = store.clone();
+    let keeping = store.clone();
     tasks.spawn("write", OnFailure::StopProcess, async move { writing.write().await });
     tasks.spawn("keep", OnFailure::StopProcess, async move { keeping.keep().await });
     let meta = Arc::new(sim.meta());
@@ -83,7 +85,8 @@ pub(crate) fn transport(sim: &Sim, client: &str) -> grpc::Config {
 }
 
 async fn register(sim: &Sim, number: usize, mine: LocalState) {
-    let (meta, key) = (sim.meta(), keys().bookie(&sim.config(number).id));
+    let meta = sim.meta();
+    let key = keys().bookie(&sim.config(number).id);
     loop {
         let Ok(stored) = meta.get(&key).await else { continue };
         let known = stored.as_ref().map(|stored| BookieRecord::decode(&stored.value).expect("ours"));
@@ -111,7 +114,8 @@ async fn register(sim: &Sim, number: usize, mine: LocalState) {
 
 /// Keeps the metadata key that marks the bookie as live, for as long as the host runs.
 async fn alive(sim: &Sim, number: usize, live: &LiveRecord) {
-    let (meta, key) = (sim.meta(), keys().live_bookie(&sim.config(number).id));
+    let meta = sim.meta();
+    let key = keys().live_bookie(&sim.config(number).id);
     let mut lease = None;
     loop {
         let renewed = match lease {

@@ -21,7 +21,8 @@ const GRACE: Duration = Duration::from_secs(600);
 pub(crate) async fn repairer(sim: Arc<Sim>) -> turmoil::Result {
     let tasks = TaskGroup::new();
     let client = Client::new(&sim, "repair", &tasks).await;
-    let (mut rng, mut absences) = (sim.rng(), Absences::default());
+    let mut rng = sim.rng();
+    let mut absences = Absences::default();
     loop {
         sleep(Duration::from_millis(300 + rng.below(1500))).await;
         let (topic, _) = client.topic().await;

@@ -34,7 +34,8 @@ pub(crate) fn run(case: Case, trace: Trace) -> Report {
         .build();
     hosts(&mut turmoil, &sim);
     let mut faults = Faults::new(sim.clone());
-    let (mut acked, mut judged) = (None, false);
+    let mut acked = None;
+    let mut judged = false;
     let mut step = |turmoil: &mut turmoil::Sim<'_>| {
         if let Err(error) = turmoil.step() {
             sim.check.lock().broken(format!("a host ended: {error}"));
@@ -88,7 +89,8 @@ fn hosts(turmoil: &mut turmoil::Sim<'_>, sim: &Arc<Sim>) {
         let sim = sim.clone();
         turmoil.host(format!("o{number}"), move || topic_owner::owner(sim.clone(), number));
     }
-    let (one, other) = (sim.clone(), sim.clone());
+    let one = sim.clone();
+    let other = sim.clone();
     turmoil.host("reader", move || reader::reader(one.clone()));
     turmoil.host("repair", move || repair::repairer(other.clone()));
 }

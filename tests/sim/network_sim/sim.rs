@@ -99,7 +99,8 @@ impl Sim {
         config.journal_file_size_first = 64 << 10;
         config.batch_bytes = 3 << 10;
         config.write_cache = 64 << 10;
-        (config.segment_files, config.footer_cache) = (2, 2000);
+        config.segment_files = 2;
+        config.footer_cache = 2000;
         config.block_bytes = 2 << 10;
         config.block_cache = 16 << 10;
         config.ballast = 0;

@@ -59,8 +59,10 @@ async fn told(told: Told) -> Result<(), ControlError> {
 impl Store {
     pub(crate) fn new(sim: Arc<Sim>, number: usize, steps: Steps) -> Self {
         let me = BookieRef { id: sim.config(number).id, incarnation: steps.incarnation() };
-        let (rng, steps) = (Mutex::new(sim.rng()), Mutex::new(steps));
-        let (work, room) = (Notify::new(), Notify::new());
+        let rng = Mutex::new(sim.rng());
+        let steps = Mutex::new(steps);
+        let work = Notify::new();
+        let room = Notify::new();
         Self(Arc::new(Inner { steps, waiting: Mutex::default(), work, room, rng, me, number, sim }))
     }
 

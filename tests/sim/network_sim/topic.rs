@@ -68,7 +68,8 @@ impl Topic {
     }
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Self {
-        let (epoch, current) = (bytes.get_u64(), bytes.get_u64());
+        let epoch = bytes.get_u64();
+        let current = bytes.get_u64();
         let mut closed = Vec::new();
         while bytes.has_remaining() {
             let length = bytes.get_u32() as usize;

@@ -85,7 +85,8 @@ impl Owner {
             let recovered = match self.client.ledgers.recover(current).await {
                 Ok(recovered) => recovered,
                 Err(error) => {
-                    let (number, sim) = (self.number, &self.sim);
+                    let number = self.number;
+                    let sim = &self.sim;
                     sim.note(|| format!("o{number} does not recover {current}: {error}"));
                     if matches!(error, RecoverError::Undecided(..)) {
                         sim.check.lock().seen.undecided += 1;
@@ -93,7 +94,9 @@ impl Owner {
                     return None;
                 }
             };
-            let (number, last, took) = (self.number, recovered.closed.last, begun.elapsed());
+            let number = self.number;
+            let last = recovered.closed.last;
+            let took = begun.elapsed();
             self.sim.note(|| format!("o{number} recovered {current} up to {last:?} in {took:?}"));
             let mut check = self.sim.check.lock();
             check.seen.recovered += 1;
@@ -110,9 +113,11 @@ impl Owner {
     async fn open(&mut self, mut topic: Topic, over: Option<Revision>, mut txn: Txn) -> Option<Session> {
         let above = topic.closed.last().map(|closed| closed.id);
         let id = self.client.ledgers.allocate_id(above).await.ok()?;
-        let (epoch, ordinal) = (topic.epoch + 1, topic.closed.len() as u64);
+        let epoch = topic.epoch + 1;
+        let ordinal = topic.closed.len() as u64;
         let plan = self.client.ledgers.plan_create(id, attributes(epoch, ordinal)).ok()?;
-        (topic.epoch, topic.current) = (epoch, id.0);
+        topic.epoch = epoch;
+        topic.current = id.0;
         txn.compares.push(match over {
             Some(over) => Compare::ModRevision(KEY.into(), over),
             None => Compare::Absent(KEY.into()),
@@ -138,7 +143,9 @@ impl Owner {
     }
 
     fn session(&self, topic: Topic, revision: Revision, plan: CreatePlan) -> Session {
-        let (number, id, fragment) = (self.number, plan.id, plan.fragment.clone());
+        let number = self.number;
+        let id = plan.id;
+        let fragment = plan.fragment.clone();
         self.sim.note(|| format!("o{number} opens {id} over {:?}", fragment.ensemble));
         let (tell, events) = mpsc::channel(10_000);
         let tell: WriterEvents = Arc::new(move |event| {
@@ -155,7 +162,8 @@ impl Owner {
         loop {
             let progress = self.look(session);
             if let Some(failed) = progress.failed {
-                let (number, id) = (self.number, session.writer.ledger());
+                let number = self.number;
+                let id = session.writer.ledger();
                 self.sim.note(|| format!("o{number} loses {id}: {failed}"));
                 return self.sim.check.lock().seen.lost += 1;
             }
@@ -171,7 +179,8 @@ impl Owner {
             }
             let burst = 1 + self.rng.below(6);
             for _ in 0..burst {
-                let (ledger, entry) = (session.writer.ledger(), self.entry(session.writer.ledger()));
+                let ledger = session.writer.ledger();
+                let entry = self.entry(session.writer.ledger());
                 let payload = (*entry.payload).clone();
                 let Ok(id) = session.writer.append(vec![entry]) else { break };
                 self.sim.check.lock().appended(ledger, id, payload);
@@ -196,7 +205,8 @@ impl Owner {
         let before = if slow.is_empty() { 0 } else { members(session) };
         session.writer.on_event(event);
         if before > 0 && members(session) < before {
-            let (number, id) = (self.number, session.writer.ledger());
+            let number = self.number;
+            let id = session.writer.ledger();
             self.sim.note(|| format!("{id} of o{number} leaves a bookie that is slow: {slow:?}"));
             self.sim.check.lock().seen.slow_left += 1;
         }
@@ -251,7 +261,8 @@ impl Owner {
             return false;
         }
         let Ok(close) = session.writer.plan_close() else { return false };
-        let (ledger, last) = (close.closed.id, close.closed.last);
+        let ledger = close.closed.id;
+        let last = close.closed.last;
         if last != progress.lac {
             self.sim
                 .check

@@ -120,7 +120,8 @@ async fn take_over(cx: &Cx, alive: &Rc<Cell<bool>>) -> Option<(u64, Bytes)> {
         Err(_) => get_patiently(cx, OWNER).await.filter(|r| r.value == value)?.mod_revision,
     };
     let epoch = if active(InjectedBug::EpochOfRevision) { revision.0 } else { epoch };
-    let (within, alive) = (cx.clone(), alive.clone());
+    let within = cx.clone();
+    let alive = alive.clone();
     cx.spawn(async move {
         // Renew the lease until the broker gives up the topic.
         loop {
@@ -178,7 +179,8 @@ impl Owner {
             txn.ops.push(Op::put(TOPIC, next.encode()));
             let answer = self.cx.meta(MetaOp::Txn(txn)).await;
             if let Ok(MetaReply::Txn(TxnOutcome::Committed(revision))) = answer {
-                (self.topic, self.revision) = (next, revision);
+                self.topic = next;
+                self.revision = revision;
                 return Some(());
             }
             let stored = get_patiently(&self.cx, TOPIC).await;
@@ -186,7 +188,8 @@ impl Owner {
                 stored.map_or((Topic::default(), Revision(0)), |r| (Topic::decode(&r.value), r.mod_revision));
             if now.op_id == next.op_id {
                 self.cx.check(|c| c.seen.unknown_resolved += 1);
-                (self.topic, self.revision) = (now, revision);
+                self.topic = now;
+                self.revision = revision;
                 return Some(());
             }
             // Compare with the epoch that was read, not `self.epoch`. Until this owner's first commit, the
@@ -202,7 +205,8 @@ impl Owner {
                 let kept = |s: &ClosedLedger| next.segments.iter().any(|n| n.id == s.id);
                 let segments = now.segments.iter().filter(|s| kept(s)).cloned().chain(added).collect();
                 next = Topic { segments, ..next };
-                (self.topic.segments, self.revision) = (now.segments, revision);
+                self.topic.segments = now.segments;
+                self.revision = revision;
             } else {
                 return None;
             }
@@ -360,7 +364,10 @@ impl Owner {
     async fn roll(&mut self, old: Option<Shell>) -> Option<()> {
         let keys = keys();
         let mut next = Topic { open: None, ..self.topic.clone() };
-        let (mut compares, mut ops, mut again, mut sealing) = (Vec::new(), Vec::new(), Vec::new(), None);
+        let mut compares = Vec::new();
+        let mut ops = Vec::new();
+        let mut again = Vec::new();
+        let mut sealing = None;
         if let Some(mut old) = old {
             let record = LedgerRecord { op_id: OpId(self.cx.random()), ..old.state.close().ok()? };
             let closed = record.closed()?;

@@ -34,7 +34,8 @@ pub(crate) async fn run(cx: Cx) {
             let _tried_again_later = raise_watermark(&within).await;
         }
     });
-    let (within, known) = (cx.clone(), bookies.clone());
+    let within = cx.clone();
+    let known = bookies.clone();
     cx.spawn(async move { strays(&within, &known).await });
     let mut absences = Absences::default();
     loop {
@@ -55,7 +56,8 @@ async fn strays(cx: &Cx, bookies: &Bookies) {
             && let Ok(Some(stored)) = get(cx, TOPIC).await
             && let Some(open) = Topic::decode(&stored.value).open
         {
-            let (within, bookies) = (cx.clone(), bookies.clone());
+            let within = cx.clone();
+            let bookies = bookies.clone();
             cx.spawn(async move { drop(recover(&within, open, &bookies).await) });
         }
     }

@@ -142,7 +142,8 @@ impl World {
     pub(crate) fn may_lose_beside(&mut self, victim: usize) -> Option<Loss> {
         let mut in_place = self.nodes.iter().enumerate().filter(|(_, n)| n.damaged);
         let (Some((at, _)), None) = (in_place.next(), in_place.next()) else { return None };
-        let (hurt, victim_ref) = (self.nodes[at].me.clone(), self.nodes[victim].me.clone());
+        let hurt = self.nodes[at].me.clone();
+        let victim_ref = self.nodes[victim].me.clone();
         // The damaged store must have detected its loss, and repair must not yet have declared it unneeded.
         let in_data_loss = !self.meta.is_let_go(&hurt)
             && self.nodes[at].steps.as_ref().is_some_and(|steps| steps.health() == Health::DataLoss);

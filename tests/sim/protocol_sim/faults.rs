@@ -130,7 +130,8 @@ impl World {
         let proc = self.store_proc(node);
         self.procs[proc].paused = true;
         self.trace.note(self.now, "pause", node as u64, 0, || format!("b{node} stands still"));
-        let (length, run) = (self.pause_length(), self.nodes[node].run);
+        let length = self.pause_length();
+        let run = self.nodes[node].run;
         self.after(length, Ev::Node(node, run, crate::node::NodeEvent::Resume));
         self.after(10 * SECOND, Ev::Node(node, run, crate::node::NodeEvent::Expire));
     }
@@ -170,7 +171,8 @@ impl World {
         self.inject("broker paused");
         self.procs[proc].paused = true;
         self.trace.note(self.now, "pause", proc as u64, 0, || format!("broker {proc} stands still"));
-        let (length, life) = (self.pause_length(), self.procs[proc].life);
+        let length = self.pause_length();
+        let life = self.procs[proc].life;
         self.after(length, Ev::Resume(proc, life));
     }
 
@@ -209,7 +211,8 @@ impl World {
                 self.resume(proc);
             }
             for link in &mut self.links[proc] {
-                (link.requests_cut, link.answers_cut) = (0, 0);
+                link.requests_cut = 0;
+                link.answers_cut = 0;
             }
         }
         for node in 0..self.nodes.len() {

@@ -127,8 +127,9 @@ fn every_mutant_is_caught() {
     let only = std::env::var("GEMINGA_MUSEUM_ONLY").ok();
     let mut done = Done::file().and_then(|file| std::fs::read_to_string(file).ok());
     let mut done = done.take().map_or_else(Done::default, |text| Done::parse(&text));
+    let runs = asked.unwrap_or(1_u64);
     // The default run skips bugs that may take minutes to detect.
-    let (runs, longest) = (asked.unwrap_or(1_u64), if asked.is_some() { u64::MAX } else { 2000 });
+    let longest = if asked.is_some() { u64::MAX } else { 2000 };
     let mut missed = Vec::new();
     println!("| | mutant | median of {runs} | least | most | breaks |\n|---|---|---|---|---|---|");
     for (number, back, most, promises) in MUSEUM {

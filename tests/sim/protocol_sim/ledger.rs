@@ -227,7 +227,9 @@ async fn attempt(cx: &Cx, record: LedgerRecord, bookies: &Bookies) -> Result<Dec
 }
 
 fn carry_out(cx: &Cx, record: &LedgerRecord, effect: Effect, inbox: &Inbox<Happened>) {
-    let (ledger, term, inbox) = (record.id, record.term, inbox.clone());
+    let ledger = record.id;
+    let term = record.term;
+    let inbox = inbox.clone();
     match effect {
         Effect::Fence { slot, to, from } => cx.send(&to, Req::Fence { ledger, term, from }, move |outcome| {
             if let Outcome::Tail(result) = outcome {
@@ -243,7 +245,8 @@ fn carry_out(cx: &Cx, record: &LedgerRecord, effect: Effect, inbox: &Inbox<Happe
             });
         }
         Effect::ReadLast(id) => {
-            let (within, record) = (cx.clone(), record.clone());
+            let within = cx.clone();
+            let record = record.clone();
             cx.spawn(async move {
                 let entry = read_one(&within, &record, id).await.ok().flatten();
                 inbox.push(Happened::Last(entry));
@@ -252,7 +255,8 @@ fn carry_out(cx: &Cx, record: &LedgerRecord, effect: Effect, inbox: &Inbox<Happe
         Effect::Add(back) => {
             cx.check(|c| c.seen.written_back += 1);
             let ids = (back.entries[0].id, back.entries[back.entries.len() - 1].id);
-            let (slot, generation) = (back.slot, back.generation);
+            let slot = back.slot;
+            let generation = back.generation;
             let attributes = Some(record.attributes.clone());
             let add = Add { ledger, term, lac: back.lac, lafr: back.lafr, attributes, entries: back.entries };
             cx.send(&back.to, Req::Add(add), move |outcome| {

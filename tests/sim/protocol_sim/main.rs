@@ -103,7 +103,8 @@ fn no_schedule_breaks_a_promise() {
         (first.parse().expect("a number before .."), end.parse().expect("a number after .."))
     });
     let mut totals = Totals::begin(first);
-    let (clock, limit) = (SystemClock::new(), asked("GEMINGA_PROTOCOL_SIM_SECONDS"));
+    let clock = SystemClock::new();
+    let limit = asked("GEMINGA_PROTOCOL_SIM_SECONDS");
     let begun = clock.mono();
     let late = || limit.is_some_and(|s| clock.mono().saturating_sub(begun).as_secs() >= s);
     while totals.next < end && totals.broken.len() < 20 && !late() {

@@ -63,7 +63,8 @@ impl World {
         }
         for node in 0..self.nodes.len() {
             self.stop_store(node);
-            let (delay, run) = (self.soon(), self.nodes[node].run);
+            let delay = self.soon();
+            let run = self.nodes[node].run;
             self.after(delay, Ev::Node(node, run, NodeEvent::Start));
         }
     }

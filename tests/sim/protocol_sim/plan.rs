@@ -168,7 +168,9 @@ impl Plan {
     /// Adds further kinds of fault to the plan. Draw the random numbers for a new kind last, so that existing
     /// seeds keep the rest of their plans.
     fn with_late_faults(mut self, rng: &mut Rng) -> Self {
-        let (flips, holes, restores) = (rng.below(3) == 0, rng.below(3) == 0, rng.below(6) == 0);
+        let flips = rng.below(3) == 0;
+        let holes = rng.below(3) == 0;
+        let restores = rng.below(6) == 0;
         for window in
             self.windows.iter_mut().filter(|w| w.net != NetFaults::default() || !w.faults.is_empty())
         {

@@ -227,7 +227,8 @@ async fn publish(cx: &Cx, before: &ClosedLedger, done: ClosedLedger) -> bool {
         ops.push(if done.repair.is_empty() {
             Op::delete(key)
         } else {
-            let (fragments, repair) = (done.fragments.clone(), done.repair.clone());
+            let fragments = done.fragments.clone();
+            let repair = done.repair.clone();
             Op::put(key, LedgerRecord { fragments, repair, op_id: OpId(cx.random()), ..record }.encode())
         });
     } else {

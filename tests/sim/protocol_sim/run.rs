@@ -31,7 +31,8 @@ pub(crate) fn seed(seed: u64, verbose: bool) -> Report {
     let mut rng = Rng::seeded(seed);
     let plan = Plan::new(&mut rng);
     let heal = plan.heal;
-    let (brokers, controller) = (plan.brokers, plan.brokers);
+    let brokers = plan.brokers;
+    let controller = plan.brokers;
     let sim = Sim::new(seed, plan.clone(), verbose);
     if verbose {
         sim.w.borrow_mut().trace.text(0, &format!("seed {seed}: {plan:#?}"));

@@ -193,7 +193,8 @@ impl World {
 
     fn fulfil(&mut self, call: u64, outcome: Outcome) {
         let Some(Call { proc, life, .. }) = self.calls.get(&call) else { return };
-        let (proc, life) = (*proc, *life);
+        let proc = *proc;
+        let life = *life;
         if self.procs[proc].life != life || !self.procs[proc].alive {
             self.calls.remove(&call);
             return;

@@ -106,7 +106,8 @@ impl Shell {
         if *self.state.status() != Status::Open || told.generation != generation {
             return;
         }
-        let (ledger, amid) = (self.state.ledger(), self.state.changing());
+        let ledger = self.state.ledger();
+        let amid = self.state.changing();
         if let Some(member) = &told.bookie {
             self.cx.check(|c| c.told_lost(ledger, member, amid));
         }
@@ -142,7 +143,8 @@ impl Shell {
         let SlotAdd { slot, generation, first, last, entries } = add;
         let to = self.state.slot(slot);
         let Some(bookie) = to.bookie.clone() else { return };
-        let (writer, inbox) = (self.state.ledger(), self.inbox.clone());
+        let writer = self.state.ledger();
+        let inbox = self.inbox.clone();
         let add = Add {
             ledger: writer,
             term: self.state.term(),
@@ -161,7 +163,9 @@ impl Shell {
     fn commit(&mut self, mut record: LedgerRecord) {
         let planned = self.planned.take();
         record.op_id = OpId(self.cx.random());
-        let (cx, over, inbox) = (self.cx.clone(), self.state.revision(), self.inbox.clone());
+        let cx = self.cx.clone();
+        let over = self.state.revision();
+        let inbox = self.inbox.clone();
         cx.note("change", record.id.0, 0, || {
             format!(
                 "broker {} changes {}: {:?} repair {:?}",
@@ -184,7 +188,8 @@ impl Shell {
             return;
         }
         self.readmit_due = true;
-        let (inbox, ledger) = (self.inbox.clone(), self.state.ledger());
+        let inbox = self.inbox.clone();
+        let ledger = self.state.ledger();
         self.cx.wake(self.readmit_after, move || inbox.push(Event::Readmit(ledger)));
         self.readmit_after = (self.readmit_after * 2).min(64 * SECOND);
     }

@@ -60,7 +60,8 @@ impl<R: Route> MetadataStore for RemoteStore<R> {
         limit: usize,
     ) -> MetaFuture<'a, Vec<Record>> {
         self.route.reads(prefix);
-        let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
+        let prefix = prefix.to_owned();
+        let after = after.map(str::to_owned);
         self.call(false, move |store| now(store.list(&prefix, after.as_deref(), limit)))
     }
 

@@ -26,7 +26,8 @@ pub(crate) fn main(run: fn(Case, Trace) -> Report, mut tests: Vec<Test>) -> Exit
         tests.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
-    let (all, mut failed) = (tests.len(), 0);
+    let all = tests.len();
+    let mut failed = 0;
     tests.retain(|(name, _)| filters.is_empty() || filters.iter().any(|filter| name.contains(filter)));
     for (name, test) in &tests {
         let failures = test();
@@ -34,8 +35,9 @@ pub(crate) fn main(run: fn(Case, Trace) -> Report, mut tests: Vec<Test>) -> Exit
         failures.iter().for_each(|failure| println!("{failure}"));
         failed += usize::from(!failures.is_empty());
     }
-    let (word, passed, left) =
-        (if failed == 0 { "ok" } else { "FAILED" }, tests.len() - failed, all - tests.len());
+    let word = if failed == 0 { "ok" } else { "FAILED" };
+    let passed = tests.len() - failed;
+    let left = all - tests.len();
     println!(
         "test result: {word}. {passed} passed; {failed} failed; 0 ignored; 0 measured; {left} filtered out"
     );
@@ -102,7 +104,8 @@ pub(crate) fn explore(default: u64, replay_every: u64) -> Vec<String> {
         let (first, end) = text.split_once("..").expect("seeds are given as first..end");
         (first.parse().expect("a number before .."), end.parse().expect("a number after .."))
     });
-    let (file, variant) = (setting("_CHECKPOINT"), setting("_VARIANT").unwrap_or_default());
+    let file = setting("_CHECKPOINT");
+    let variant = setting("_VARIANT").unwrap_or_default();
     let stored = file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
     let mut totals = stored.as_deref().map(Totals::load).unwrap_or_default();
     run_while(first.max(*totals.count("next"))..end, &variant, |case, report| {
@@ -124,7 +127,8 @@ pub(crate) fn explore(default: u64, replay_every: u64) -> Vec<String> {
     });
     let Totals { mut counts, mut violations } = totals;
     let [seeds, ms, _] = ["seeds", "ms", "next"].map(|name| counts.remove(name).unwrap_or(0));
-    let (hours, found) = (ms as f64 / 3.6e6, violations.len());
+    let hours = ms as f64 / 3.6e6;
+    let found = violations.len();
     println!(
         "figure: {SIMULATOR} {seeds} seeds, {found} violations, {hours:.1} simulated hours: {}",
         format_counts(&counts)

@@ -73,7 +73,8 @@ fn symmetry_reduction_visits_each_equivalence_class_once() {
         RESUMING,
     ] {
         let mut world = World::new(bounds);
-        let (mut all, mut open) = (BTreeSet::new(), vec![world.start]);
+        let mut all = BTreeSet::new();
+        let mut open = vec![world.start];
         while let Some(state) = open.pop() {
             if all.insert(state.fingerprint_under(0)) {
                 state.steps(|step| open.push(world.after(&state, step).unwrap()));
@@ -94,7 +95,8 @@ fn state_reduction_preserves_records_and_acknowledgements() {
         [Bounds { entries: 2, crashes: 1, ..LEAST }, Bounds { recoverers: 2, ..LEAST }, changes, RESUMING]
     {
         let [with, without] = [true, false].map(|reduces| {
-            let (mut world, mut outcomes) = (World::new(bounds), BTreeSet::new());
+            let mut world = World::new(bounds);
+            let mut outcomes = BTreeSet::new();
             world.reduces = reduces;
             explore_fully(world, 0, |state| {
                 outcomes.insert((state.record.numbers(LedgerRecord::permuted).iter().min(), state.acked));

@@ -245,7 +245,8 @@ impl World {
         if self.closed.is_some() || !holds(owner(epoch).recovery_guard(), self.epoch) {
             return;
         }
-        let (state, term) = (LedgerState::Recovering, owner(epoch).recovery_term(self.record.term));
+        let state = LedgerState::Recovering;
+        let term = owner(epoch).recovery_term(self.record.term);
         self.record =
             LedgerRecord { state, term, op_id: OpId(u64::MAX), resumable: false, ..self.record.clone() };
         self.revision = Revision(self.revision.0 + 1);
@@ -315,11 +316,14 @@ impl World {
     /// failed.
     pub(super) fn probe(&mut self, rng: &mut Rng) {
         let slot = rng.below(u64::from(self.spec.ensemble())) as u32;
-        let (caller, state) = (Caller::Writer(self.selected), &self.writers[self.selected].state);
+        let caller = Caller::Writer(self.selected);
+        let state = &self.writers[self.selected].state;
         let Some(to) = state.slot(slot).bookie.clone() else { return };
         if *state.status() == writer::Status::Open {
             let generation = state.slot(slot).generation;
-            let (term, lac, lafr) = (state.term(), state.lac(), state.lafr());
+            let term = state.term();
+            let lac = state.lac();
+            let lafr = state.lafr();
             let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries: vec![] };
             self.net.push(Msg::Add(AddTag { caller, slot, generation, ids: None }, to, add));
         }
@@ -437,7 +441,8 @@ impl World {
                 self.net.push(Msg::Added(tag, result));
             }
             Msg::Added(AddTag { caller: Caller::Writer(n), slot, generation, ids, .. }, result) => {
-                let (writer, mut out) = (&mut self.writers[n], Vec::new());
+                let writer = &mut self.writers[n];
+                let mut out = Vec::new();
                 if result == Err(AddError::WrongIncarnation) && ids.is_some() {
                     writer.record_reported_loss(slot, generation);
                 }
@@ -494,7 +499,8 @@ impl World {
         };
         let Resumer { state, revision, epoch } = self.resumers[n].take().expect("it has just answered");
         let resume::Verdict::Resume(last) = verdict else { return self.coverage.not_resumed += 1 };
-        let (record, limits) = (state.record().clone(), writer::Limits::default());
+        let record = state.record().clone();
+        let limits = writer::Limits::default();
         let state = writer::State::resumed(record, revision, limits, state.term(), last);
         self.selected = self.writers.len();
         self.writers.push(Writer { state, epoch, reported_lost: Vec::new() });
@@ -552,7 +558,9 @@ impl World {
         let writer::SlotAdd { slot, generation, first, last, entries } = add;
         let state = &self.writers[n].state;
         let Some(to) = state.slot(slot).bookie.clone() else { return };
-        let (term, lac, lafr) = (state.term(), state.lac(), state.lafr());
+        let term = state.term();
+        let lac = state.lac();
+        let lafr = state.lafr();
         let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
         self.net.push(Msg::Add(
             AddTag { caller: Caller::Writer(n), slot, generation, ids: Some((first, last)) },
@@ -587,7 +595,8 @@ impl World {
                         self.net.push(Msg::Fence(n, slot, to, term, from));
                     }
                     recovery::Effect::Read { slot, to, first, last } => {
-                        let (bytes_max, class) = (1 << 20, ReadClass::Tail);
+                        let bytes_max = 1 << 20;
+                        let class = ReadClass::Tail;
                         let read = Read { ledger: LEDGER, first, last, bytes_max, class };
                         self.net.push(Msg::Read(n, slot, to, read));
                     }

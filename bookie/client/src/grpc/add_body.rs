@@ -41,7 +41,8 @@ fn encode(request: AddRequest, frames: &mut VecDeque<Bytes>) {
         Some(Kind::Batch(mut packed)) if shared > 0 => {
             encode_key(BATCH, WireType::LengthDelimited, &mut copied);
             encode_varint(packed.encoded_len() as u64, &mut copied);
-            let (data_len, data) = (packed.data_len(), std::mem::take(&mut packed.data));
+            let data_len = packed.data_len();
+            let data = std::mem::take(&mut packed.data);
             packed.encode_raw(&mut copied);
             encode_key(DATA, WireType::LengthDelimited, &mut copied);
             encode_varint(data_len as u64, &mut copied);
@@ -149,7 +150,8 @@ mod tests {
     proptest! {
         #[test]
         fn frames_are_the_grpc_message_and_share_large_payloads(sizes in prop::collection::vec(1..70_000_usize, 0..6)) {
-            let ((request, data), mut frames) = (request(&sizes), VecDeque::new());
+            let (request, data) = request(&sizes);
+            let mut frames = VecDeque::new();
             let mut expected = vec![0];
             expected.put_u32(request.encoded_len() as u32);
             request.encode_raw(&mut expected);

@@ -285,8 +285,9 @@ impl<'a> Rows<'a> {
 
     fn add(&mut self) -> Result<ReceivedAdd, TableError> {
         let row = self.row()?;
-        let (count, attributes_len, attributes_crc) =
-            (read_u32(row, 32) as usize, read_u32(row, 36), read_u32(row, 40));
+        let count = read_u32(row, 32) as usize;
+        let attributes_len = read_u32(row, 36);
+        let attributes_crc = read_u32(row, 40);
         if read_u32(row, 44) != 0 || count > self.left() {
             return Err(TableError::Row(self.read));
         }
@@ -307,7 +308,8 @@ impl<'a> Rows<'a> {
                 Err(id) => bad = bad.or(Some(id)),
             }
         }
-        let (ledger, term) = (LedgerId(read_u64(row, 0)), Term(read_u64(row, 8)));
+        let ledger = LedgerId(read_u64(row, 0));
+        let term = Term(read_u64(row, 8));
         let id = |at: usize| read_u64(row, at).checked_sub(1).map(EntryId);
         let add = Add { ledger, term, lac: id(16), lafr: id(24), attributes, entries };
         Ok(bad.map_or(Ok(add), |id| Err(AddError::Corrupt(id))))

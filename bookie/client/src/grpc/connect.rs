@@ -54,7 +54,9 @@ impl Connector {
         tcp.set_connect_timeout(Some(timeout));
         let log = Arc::new(HandshakeLog::default());
         Self::new(move |address| {
-            let (mut tcp, tls, log) = (tcp.clone(), tls.clone(), log.clone());
+            let mut tcp = tcp.clone();
+            let tls = tls.clone();
+            let log = log.clone();
             async move {
                 let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
                 let socket = tcp.call(uri.clone()).await.map_err(|error| match error.source() {

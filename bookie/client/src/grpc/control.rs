@@ -63,7 +63,8 @@ impl Control {
     /// Creates a client that connects on first use and reconnects after a failure. Returns `None` if the
     /// bookie has no valid address.
     pub(super) fn new(shared: &Shared, bookie: &BookieConnections) -> Option<Self> {
-        let (endpoint, permits) = (&bookie.control, bookie.control_permits.clone());
+        let endpoint = &bookie.control;
+        let permits = bookie.control_permits.clone();
         let channel = endpoint.channel(shared).ok()?;
         let target = wire::Target {
             protocol: PROTOCOL,
@@ -93,7 +94,8 @@ impl Control {
         S: Fn(BookieClient<Channel>, R) -> F + Send + Sync,
         F: Future<Output = Result<Response<T>, Status>> + Send,
     {
-        let (client, permits) = (self.client.clone(), self.permits.clone());
+        let client = self.client.clone();
+        let permits = self.permits.clone();
         let attempts = async move {
             let _permit = permits.acquire().await;
             let mut retries = BUSY_BACKOFF.start();
@@ -137,8 +139,8 @@ impl Control {
     ) -> impl Future<Output = Outcome<LedgerEnds>> + Send + use<> {
         let fences: Vec<_> =
             fences.iter().map(|(ledger, term)| wire::Fence { ledger: ledger.0, term: term.0 }).collect();
-        let (count, request) =
-            (fences.len(), wire::FenceManyRequest { target: self.target(to, LedgerId(0)), fences });
+        let count = fences.len();
+        let request = wire::FenceManyRequest { target: self.target(to, LedgerId(0)), fences };
         let answer = self.call(self.deadline, request, |mut client, request| async move {
             client.fence_many(request).await
         });

@@ -240,7 +240,8 @@ pub fn replicate_in(ledger: LedgerId, request: &wire::ReplicateRequest) -> Optio
     let ensemble = request.members.iter().map(member).collect::<Option<Vec<_>>>()?;
     let sound = ensemble.len() == quorum.ensemble() as usize && quorum.all().contains(request.slot);
     let ids = range_in(request.ids.as_ref())?;
-    let (slot, bytes_max) = (request.slot, request.bytes_max);
+    let slot = request.slot;
+    let bytes_max = request.bytes_max;
     sound.then_some(Replicate { ledger, quorum, slot, ensemble, ids, bytes_max })
 }
 

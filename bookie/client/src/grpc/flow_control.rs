@@ -152,7 +152,8 @@ impl<D> Window<D> {
             taken += bytes;
             self.queued_bytes -= bytes;
             self.flight_bytes += bytes;
-            let (done, depth) = (Some(done), self.flight_bytes);
+            let done = Some(done);
+            let depth = self.flight_bytes;
             self.flight.push_back(InFlight { done, answered: false, bytes, depth, sent: now, due });
             adds.push(add);
         }
@@ -187,7 +188,8 @@ impl<D> Window<D> {
             self.first += 1;
         }
         if from == 0 {
-            (self.extended_to, self.stall_excused) = (Some(now + self.limits.deadline), false);
+            self.extended_to = Some(now + self.limits.deadline);
+            self.stall_excused = false;
         }
         Ok(took.map(|(took, depth)| match depth > LATENCY_BYTES {
             true => took.mul_f64(LATENCY_BYTES as f64 / depth as f64),
@@ -204,7 +206,8 @@ impl<D> Window<D> {
 
     /// Maps an add's original deadline to its current one.
     fn extension(&self) -> impl Fn(Instant) -> Instant + use<D> {
-        let (extended_to, most) = (self.extended_to, self.limits.deadline * (DEADLINES_MAX - 1));
+        let extended_to = self.extended_to;
+        let most = self.limits.deadline * (DEADLINES_MAX - 1);
         move |due| extended_to.map_or(due, |extended| extended.clamp(due, due + most))
     }
 
@@ -221,7 +224,8 @@ impl<D> Window<D> {
     pub(crate) fn expire(&mut self, now: Instant, completions: &mut Vec<Answer<D>>) {
         if !self.stall_excused && self.due().is_some_and(|due| due + STALL < now) {
             // The responses may be waiting in the socket.
-            (self.extended_to, self.stall_excused) = (Some(now + self.limits.deadline / 3), true);
+            self.extended_to = Some(now + self.limits.deadline / 3);
+            self.stall_excused = true;
         }
         self.extend_for_large_add(now);
         let extended = self.extension();
@@ -253,8 +257,12 @@ impl<D> Window<D> {
         let in_flight = self.flight.drain(..).filter_map(|in_flight| in_flight.done);
         let queued = std::iter::from_fn(|| self.queue.pop_oldest()).map(|queued| queued.done);
         completions.extend(in_flight.chain(queued).map(|done| (done, Err(AddError::Unknown(why)))));
-        (self.queued_bytes, self.flight_bytes, self.first, self.credit) = (0, 0, 0, 0);
-        (self.extended_to, self.stall_excused) = (None, false);
+        self.queued_bytes = 0;
+        self.flight_bytes = 0;
+        self.first = 0;
+        self.credit = 0;
+        self.extended_to = None;
+        self.stall_excused = false;
     }
 
     pub(crate) fn has_queued(&self) -> bool {

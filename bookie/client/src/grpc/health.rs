@@ -104,7 +104,9 @@ impl Track {
             self.above_since.get_or_insert(now);
             self.fast_since = None;
         } else if self.mean <= (median * RECOVERED_FACTOR).max(FLOOR) {
-            (self.above_since, self.samples, self.slow_samples) = (None, 0, 0);
+            self.above_since = None;
+            self.samples = 0;
+            self.slow_samples = 0;
             self.fast_since.get_or_insert(now);
         }
         if self.is_slow(now) {

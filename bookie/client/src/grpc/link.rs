@@ -65,7 +65,8 @@ impl Connected for Link {
 
 impl AsyncRead for Link {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<Result<()>> {
-        let (this, start) = (self.get_mut(), buffer.filled().len());
+        let this = self.get_mut();
+        let start = buffer.filled().len();
         ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
         match this.unchecked_peer.take() {
             Some((peer, log)) if tls::starts_like_tls(&buffer.filled()[start..]) => {

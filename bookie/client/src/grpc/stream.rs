@@ -106,7 +106,8 @@ impl<T: StreamProtocol> BookieStream<T> {
             refused: Vec::new(),
         };
         let stream = Arc::new(Self { inner: Mutex::new(inner), notify: Notify::new() });
-        let (task, shared_) = (stream.clone(), shared.clone());
+        let task = stream.clone();
+        let shared_ = shared.clone();
         let _entered = shared.runtime.enter();
         shared.tasks.spawn(format!("bookie-{}", T::NAME), OnFailure::StopProcess, async move {
             task.run(&shared_, &endpoint).await;
@@ -279,7 +280,8 @@ impl<T: StreamProtocol> BookieStream<T> {
     }
 
     fn take(&self, answer: T::Response) -> Result<(), Violation> {
-        let (mut outcome, mut waker) = (Ok(()), None);
+        let mut outcome = Ok(());
+        let mut waker = None;
         self.update(|inner, completions| {
             outcome = inner.protocol.receive(answer, Instant::now(), completions);
             // The response may have freed flow-control credit, so wake the sender of queued requests.

@@ -127,7 +127,9 @@ impl Store {
                 return Err(AddError::Corrupt(entry.id));
             }
             if entry.size() > self.entry_bytes_max {
-                let (id, size, limit) = (entry.id, entry.size(), self.entry_bytes_max);
+                let id = entry.id;
+                let size = entry.size();
+                let limit = self.entry_bytes_max;
                 return Err(AddError::TooLarge { id, size, limit });
             }
             if self.entry(add.ledger, entry.id).is_some_and(|stored| stored.crc != entry.crc) {
@@ -292,7 +294,10 @@ impl Store {
         ledger: LedgerId,
         entries: Vec<Entry>,
     ) -> Result<(), AddError> {
-        let (term, lac, lafr, attributes) = (self.term(ledger), None, None, None);
+        let term = self.term(ledger);
+        let lac = None;
+        let lafr = None;
+        let attributes = None;
         self.add(to, Add { ledger, term, lac, lafr, attributes, entries })
     }
 

@@ -57,7 +57,8 @@ fn faults_control_execution_and_response_separately() {
 fn in_stepping_mode_the_test_chooses_what_arrives() {
     let bookies = MemoryBookies::new(1);
     bookies.stepping(true);
-    let (first, second) = (send(&bookies, 0), send(&bookies, 1));
+    let first = send(&bookies, 0);
+    let second = send(&bookies, 1);
     assert_eq!(bookies.underway().len(), 2);
     bookies.deliver(1);
     assert!(first.try_recv().is_err());

@@ -158,7 +158,8 @@ impl LedgerClient {
     pub fn new(parts: LedgerClientDeps) -> Self {
         let LedgerClientDeps { rpc, meta, keys, placement, quorum, limits, recovery, rng, tasks } = parts;
         let ids = IdBlocks::default();
-        let (rng, (hedge, silences)) = (Mutex::new(rng), Default::default());
+        let rng = Mutex::new(rng);
+        let (hedge, silences) = Default::default();
         let fences = Fences::new(rpc.clone(), tasks.clone(), recovery.deadline);
         let inner = Inner {
             rpc,
@@ -247,8 +248,8 @@ impl Ledgers for LedgerClient {
         resumable: Option<Ownership>,
     ) -> Result<CreatePlan, CreateError> {
         let Target::Bookies(quorum) = target else {
-            let (code, reason) =
-                (Code::OBJECT_STORE_NOT_CONFIGURED, "this client has only bookies".to_owned());
+            let code = Code::OBJECT_STORE_NOT_CONFIGURED;
+            let reason = "this client has only bookies".to_owned();
             return Err(CreateError::ObjectStore(StoreFailure { code, reason }));
         };
         let placement = &*self.inner.placement;
@@ -317,7 +318,8 @@ impl Ledgers for LedgerClient {
         class: ReadClass,
     ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>> {
         let plan = read::plan(view, first, last, bytes_max, class);
-        let (inner, id) = (self.inner.clone(), view.id);
+        let inner = self.inner.clone();
+        let id = view.id;
         let only = plan.as_ref().and_then(read::Plan::only_holder).cloned();
         async move {
             let read = read::run(&*inner.rpc, &inner.hedge, plan.ok_or(ReadError::Unavailable(first))?).await;
@@ -337,7 +339,9 @@ impl Ledgers for LedgerClient {
     }
 
     fn delete(&self, view: &LedgerView) -> BoxFuture<'static, bool> {
-        let (inner, id, mut bookies) = (self.inner.clone(), view.id, members(&view.fragments));
+        let inner = self.inner.clone();
+        let id = view.id;
+        let mut bookies = members(&view.fragments);
         async move {
             let Ok(former) = former_holders::holders(&*inner.meta, &inner.keys, id).await else {
                 return false;

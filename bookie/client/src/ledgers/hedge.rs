@@ -53,7 +53,8 @@ fn bucket(took: Duration) -> usize {
 
 /// Returns the upper latency bound of a histogram bucket.
 fn end(bucket: usize) -> Duration {
-    let (octave, quarter) = (bucket / 4, bucket as u64 % 4);
+    let octave = bucket / 4;
+    let quarter = bucket as u64 % 4;
     Duration::from_micros((5 + quarter) << octave)
 }
 
@@ -74,7 +75,8 @@ impl Hedge {
         if class.samples < SAMPLES_MIN {
             return HEDGE_DELAY_DEFAULT;
         }
-        let (mut below, rank) = (0, class.samples - class.samples / 20);
+        let mut below = 0;
+        let rank = class.samples - class.samples / 20;
         let at = class.counts.iter().position(|count| {
             below += count;
             below >= rank

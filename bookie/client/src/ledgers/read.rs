@@ -117,7 +117,8 @@ impl Plan {
 /// Asks bookies until one returns the entries or all have failed.
 pub(crate) async fn run(rpc: &dyn BookieRpc, hedge: &Hedge, mut plan: Plan) -> Result<Vec<Entry>, ReadError> {
     let request = plan.request();
-    let (start, class) = (Instant::now(), request.class);
+    let start = Instant::now();
+    let class = request.class;
     let after = hedge.begin(class);
     let mut asked = FuturesUnordered::new();
     let ask = |bookie: BookieRef| {

@@ -347,7 +347,9 @@ async fn damage_on_one_bookie_is_read_around_and_never_looks_like_the_end() {
     let mut o = open(&w).await;
     o.append(&["a"]);
     o.until(|p| p.lafr == Some(EntryId(0))).await;
-    let (id, view, refs) = (o.writer.ledger(), o.writer.view(), w.bookies.refs());
+    let id = o.writer.ledger();
+    let view = o.writer.view();
+    let refs = w.bookies.refs();
     w.bookies.with_store(&refs[0].id, |s| s.damage(id, EntryId(0)));
     assert_eq!(read_all(&w, &view, 0).await, ["a"]);
     refs[1..].iter().for_each(|b| w.bookies.faults(&b.id, |f| f.down = true));
@@ -364,7 +366,8 @@ async fn delete_needs_every_bookie() {
     let mut o = open(&w).await;
     o.append(&["a"]);
     o.until(|p| p.lafr == Some(EntryId(0))).await;
-    let (view, refs) = (o.writer.view(), w.bookies.refs());
+    let view = o.writer.view();
+    let refs = w.bookies.refs();
     w.bookies.faults(&refs[0].id, |f| f.down = true);
     assert!(!w.client.delete(&view).await);
     w.bookies.faults(&refs[0].id, |f| f.down = false);
@@ -482,7 +485,8 @@ async fn deletion_reaches_a_bookie_replaced_by_repair() {
     let mut o = open(&w).await;
     o.append(&["a"]);
     o.until(|p| p.lafr == Some(EntryId(0))).await;
-    let (old, refs) = (o.writer.view(), w.bookies.refs());
+    let old = o.writer.view();
+    let refs = w.bookies.refs();
     let mut new = old.clone();
     let left = new.fragments[0].ensemble[0].replace(refs[3].clone()).unwrap();
     commit(&w, vec![], former_holders::holder_updates(&w.keys, old.id, &old.fragments, &new.fragments)).await;
@@ -494,7 +498,8 @@ async fn deletion_reaches_a_bookie_replaced_by_repair() {
     w.bookies.faults(&left.id, |f| f.down = false);
     assert_eq!(has(&left), Some(true));
     // A record that cannot be decoded, such as one from a newer version, may name a bookie with copies.
-    let (newer, unreadable) = (w.keys.former_holder(old.id, &refs[3].id), w.keys.bookie(&refs[2].id));
+    let newer = w.keys.former_holder(old.id, &refs[3].id);
+    let unreadable = w.keys.bookie(&refs[2].id);
     commit(&w, vec![], vec![Op::put(newer.clone(), "?")]).await;
     assert!(!w.client.delete(&new).await, "a former holder that cannot be read");
     commit(&w, vec![], vec![Op::delete(newer), Op::put(unreadable.clone(), "?")]).await;
@@ -525,7 +530,8 @@ async fn deletion_waits_for_unreachable_bookies_but_not_for_removed_or_wiped_one
     let mut o = open(&w).await;
     o.append(&["a"]);
     o.until(|p| p.lafr == Some(EntryId(0))).await;
-    let (view, refs) = (o.writer.view(), w.bookies.refs());
+    let view = o.writer.view();
+    let refs = w.bookies.refs();
     w.bookies.faults(&refs[0].id, |f| f.down = true);
     assert!(!w.client.delete(&view).await, "out of reach is not gone");
     let placement = Arc::new(GivenUp(StaticPlacement::new(w.bookies.refs()), refs[0].clone()));

@@ -61,7 +61,8 @@ fn draw(among: &[&Candidate], rng: &mut Rng) -> usize {
         let load = latency(c).map_or(1.0, |own| own.div_duration_f64(fastest).min(SKEW_MAX));
         (space / load * 1024.0) as u64 + 1
     };
-    let (drawn, mut sum) = (rng.below(among.iter().map(weight).sum()), 0);
+    let drawn = rng.below(among.iter().map(weight).sum());
+    let mut sum = 0;
     let reaches = |weight| {
         sum += weight;
         drawn < sum
@@ -73,8 +74,8 @@ fn draw(among: &[&Candidate], rng: &mut Rng) -> usize {
 /// stay in it.
 #[must_use]
 pub fn pick(mut from: Vec<Candidate>, count: usize, kept: &[Labels], rng: &mut Rng) -> Vec<Candidate> {
-    let (mut zones, mut racks) =
-        (BTreeMap::<String, usize>::new(), BTreeMap::<(String, String), usize>::new());
+    let mut zones = BTreeMap::<String, usize>::new();
+    let mut racks = BTreeMap::<(String, String), usize>::new();
     let place = |labels: &Labels| (labels.zone.clone(), labels.rack.clone());
     for labels in kept {
         *zones.entry(labels.zone.clone()).or_default() += 1;
@@ -83,7 +84,8 @@ pub fn pick(mut from: Vec<Candidate>, count: usize, kept: &[Labels], rng: &mut R
     let mut picked: Vec<Candidate> = Vec::with_capacity(count);
     while picked.len() < count && !from.is_empty() {
         let cost = |c: &Candidate| {
-            let (zone, rack) = (zones.get(&c.labels.zone), racks.get(&place(&c.labels)));
+            let zone = zones.get(&c.labels.zone);
+            let rack = racks.get(&place(&c.labels));
             (c.full, c.preference, zone.copied().unwrap_or(0), c.avoided, rack.copied().unwrap_or(0))
         };
         let least = from.iter().map(cost).min().unwrap_or_default();
@@ -111,7 +113,8 @@ impl ZonePlacement {
     /// bookies' load.
     #[must_use]
     pub fn new(registry: Registry, health: Option<Arc<Health>>, write_quorum: u32, rng: Rng) -> Self {
-        let (rng, degraded) = (Mutex::new(rng), Mutex::new(None));
+        let rng = Mutex::new(rng);
+        let degraded = Mutex::new(None);
         Self { registry, health, write_quorum: write_quorum as usize, rng, degraded }
     }
 
@@ -119,7 +122,8 @@ impl ZonePlacement {
         let now = tokio::time::Instant::now();
         let slow = self.health.as_ref().map(|health| health.slow(now)).unwrap_or_default();
         let one = |(id, known): (&BookieId, &crate::registry::BookieEntry)| {
-            let (record, live) = (known.record.as_ref()?, known.live.as_ref()?);
+            let record = known.record.as_ref()?;
+            let live = known.live.as_ref()?;
             let bookie = BookieRef { id: id.clone(), incarnation: record.incarnation };
             let preference = preference(view, ledger, id);
             let free = view.settings.free_space.get(id).map(|free| free.bytes);

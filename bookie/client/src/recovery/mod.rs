@@ -100,12 +100,14 @@ pub(crate) async fn recover(
         if record.closed().is_some() {
             return recovered(&inner, record, revision, None).await;
         }
-        let (state, term) = (LedgerState::Recovering, owner.recovery_term(record.term.max(reported)));
+        let state = LedgerState::Recovering;
+        let term = owner.recovery_term(record.term.max(reported));
         let ours = LedgerRecord { state, term, op_id: inner.op_id(), resumable: false, ..record };
         let Some(revision) = write_record(&inner, &ours, revision, &guarded(Vec::new())).await? else {
             continue;
         };
-        let (members, before) = (members(&ours.fragments), ours.fragments.clone());
+        let members = members(&ours.fragments);
+        let before = ours.fragments.clone();
         match attempt(&inner, ours, revision, &mut reported).await {
             Attempt::Undecided(why) => {
                 let damaged = inner.only_copy_damaged(&members, id);
@@ -190,7 +192,8 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision, repor
     let mut effects = Vec::new();
     let mut bookies = members(&record.fragments);
     let mut state = State::start(record, &mut effects);
-    let (mut waiting, mut diagnostics) = (Waiting::new(), Diagnostics::default());
+    let mut waiting = Waiting::new();
+    let mut diagnostics = Diagnostics::default();
     let mut fences = FenceWait::new(&inner.silences, &inner.recovery, Instant::now());
     let fence_timer = |until| sleep_until(until).map(|()| Event::Patience).boxed();
     waiting.push(fence_timer(fences.until));
@@ -251,7 +254,8 @@ async fn replacements(
     slots: SlotSet,
     over: Revision,
 ) -> Option<Vec<(u32, BookieRef)>> {
-    let (ledger, members) = (state.record().id, state.members().cloned().collect::<Vec<_>>());
+    let ledger = state.record().id;
+    let members = state.members().cloned().collect::<Vec<_>>();
     let found = inner.placement.place(
         Scope::of(state.record()),
         slots.len() as usize,
@@ -270,7 +274,8 @@ async fn replacements(
 
 /// Starts the bookie call that the recovery state machine requested with `effect`.
 fn start_call(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFuture<'static, Event> {
-    let (ledger, term) = (record.id, record.term);
+    let ledger = record.id;
+    let term = record.term;
     match effect {
         Effect::Fence { slot, to, from } => {
             let fence = inner.rpc.fence_tail(&to, ledger, term, from);
@@ -281,12 +286,14 @@ fn start_call(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxF
             inner.rpc.read(&to, read).map(move |answer| Event::Read(slot, first, answer)).boxed()
         }
         Effect::ReadLast(id) => {
-            let (inner, record) = (inner.clone(), record.clone());
+            let inner = inner.clone();
+            let record = record.clone();
             async move { Event::Last(read_one(&inner, &record, id).await) }.boxed()
         }
         Effect::Add(back) => {
             let ids = (back.entries[0].id, back.entries[back.entries.len() - 1].id);
-            let (slot, generation) = (back.slot, back.generation);
+            let slot = back.slot;
+            let generation = back.generation;
             let add = Add {
                 ledger,
                 term,

@@ -35,7 +35,8 @@ impl Silences {
 
     /// Records that a fence to `bookie` is unanswered, and returns whether the bookie counts as hanging.
     fn hangs(&self, bookie: &BookieId, timing: &Timing, now: Instant) -> bool {
-        let (mut all, new) = (self.0.lock(), Silence { since: now, last_checked: now });
+        let mut all = self.0.lock();
+        let new = Silence { since: now, last_checked: now };
         let silence = all.entry(bookie.clone()).or_insert(new);
         // No recovery has waited for the bookie for a long time, so it may have been fine since.
         if now > silence.last_checked + timing.deadline {

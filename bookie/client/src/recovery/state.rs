@@ -239,7 +239,9 @@ impl State {
                 self.lac = self.lac.max(tail.lac);
                 self.lafr = self.lafr.max(tail.lafr);
                 self.attributes = self.attributes.take().or(tail.attributes);
-                let (present, doubtful, loss_accepted) = (tail.present, tail.doubtful, tail.loss_accepted);
+                let present = tail.present;
+                let doubtful = tail.doubtful;
+                let loss_accepted = tail.loss_accepted;
                 debug_assert!(
                     [&present, &doubtful].iter().all(|runs| runs.is_sorted_by(|a, b| a.last < b.first))
                 );
@@ -342,7 +344,8 @@ impl State {
         result: Result<(), AddError>,
         out: &mut Vec<Effect>,
     ) {
-        let (base, record) = (self.base_end.0, &self.record);
+        let base = self.base_end.0;
+        let record = &self.record;
         let placing = matches!(self.phase, Phase::Placing(..));
         let (Phase::Writing(writing) | Phase::Placing(_, writing)) = &mut self.phase else { return };
         let at = slot as usize;
@@ -463,7 +466,8 @@ impl State {
     /// Returns the exclusive end of the ledger if its only copy has an accepted loss: just after the last
     /// entry that remains. Any acknowledged entries beyond that are lost.
     fn end_after_accepted_loss(&self) -> Option<EntryId> {
-        let (mut end, mut lacking) = (self.record.last_fragment().first, false);
+        let mut end = self.record.last_fragment().first;
+        let mut lacking = false;
         for member in &self.members {
             match &member.reply {
                 Reply::Vacant => {}
@@ -494,7 +498,8 @@ impl State {
         });
         let mut there: Vec<IdRange> = present.chain(doubtful).copied().collect();
         there.sort();
-        let (mut lost, mut next) = (Vec::new(), self.record.last_fragment().first);
+        let mut lost = Vec::new();
+        let mut next = self.record.last_fragment().first;
         for run in there {
             if let Some(last) = run.first.previous().filter(|last| next <= *last) {
                 lost.push(IdRange { first: next, last });
@@ -505,7 +510,8 @@ impl State {
             lost.push(IdRange { first: next, last });
         }
         self.lost = Some(lost);
-        (self.base_end, self.end) = (end, end);
+        self.base_end = end;
+        self.end = end;
         self.read_last(out);
     }
 

@@ -40,7 +40,9 @@ fn recovering_with(quorum: QuorumSpec) -> LedgerRecord {
 }
 
 fn tail(present: &[IdRange], doubtful: &[IdRange], lac: Option<u64>, loss_accepted: bool) -> Tail {
-    let (present, doubtful, lac) = (present.to_vec(), doubtful.to_vec(), lac.map(EntryId));
+    let present = present.to_vec();
+    let doubtful = doubtful.to_vec();
+    let lac = lac.map(EntryId);
     Tail { lac, lafr: lac, present, doubtful, entries: Vec::new(), attributes: None, loss_accepted }
 }
 
@@ -64,7 +66,8 @@ fn fenced(copies: u32) -> State {
 
 #[test]
 fn accepted_loss_closes_at_the_last_remaining_entry_and_reports_lost_ranges() {
-    let (mut state, mut out) = (fenced(1), Vec::new());
+    let mut state = fenced(1);
+    let mut out = Vec::new();
     state.on_tail(0, Ok(tail(&[run(0, 3), run(6, 8)], &[], Some(12), true)), &mut out);
     assert_eq!(out, [Effect::ReadLast(EntryId(8))]);
     out.clear();
@@ -78,7 +81,8 @@ fn accepted_loss_closes_at_the_last_remaining_entry_and_reports_lost_ranges() {
 
 #[test]
 fn a_ledger_of_which_nothing_is_left_closes_empty() {
-    let (mut state, mut out) = (fenced(1), Vec::new());
+    let mut state = fenced(1);
+    let mut out = Vec::new();
     state.on_tail(0, Ok(tail(&[], &[], None, true)), &mut out);
     let [Effect::Close(closed)] = &out[..] else { panic!("not closed: {out:?}") };
     assert_eq!(closed.state, LedgerState::Closed { last: None, length: 0 });
@@ -87,10 +91,12 @@ fn a_ledger_of_which_nothing_is_left_closes_empty() {
 
 #[test]
 fn corrupt_entries_are_not_treated_as_an_accepted_loss() {
-    let (mut state, mut out) = (fenced(1), Vec::new());
+    let mut state = fenced(1);
+    let mut out = Vec::new();
     state.on_tail(0, Ok(tail(&[run(0, 3)], &[run(4, 6)], Some(6), true)), &mut out);
     assert_eq!(out, [Effect::Stop(Verdict::Undecided)]);
-    let (mut state, mut out) = (fenced(1), Vec::new());
+    let mut state = fenced(1);
+    let mut out = Vec::new();
     state.on_tail(0, Ok(tail(&[run(0, 1), run(4, 6)], &[run(2, 3)], Some(6), true)), &mut out);
     assert_eq!(out, [Effect::ReadLast(EntryId(6))]);
     assert_eq!(state.lost(), Some(&[][..]), "2 and 3 may be put right");
@@ -98,7 +104,8 @@ fn corrupt_entries_are_not_treated_as_an_accepted_loss() {
 
 #[test]
 fn accepted_loss_counts_as_unknown_when_other_copies_exist() {
-    let (mut state, mut out) = (fenced(3), Vec::new());
+    let mut state = fenced(3);
+    let mut out = Vec::new();
     state.on_tail(0, Ok(tail(&[run(0, 1)], &[], Some(1), true)), &mut out);
     state.on_tail(1, Ok(tail(&[run(0, 1)], &[], Some(1), true)), &mut out);
     state.on_tail(2, Ok(tail(&[run(0, 1)], &[], Some(1), false)), &mut out);
@@ -112,7 +119,8 @@ fn accepted_loss_counts_as_unknown_when_other_copies_exist() {
 fn a_long_striped_tail_is_decided() {
     const COUNT: u64 = 30_000;
     let record = recovering_with(QuorumSpec::new(3, 2, 2).unwrap());
-    let (quorum, mut out) = (record.quorum, Vec::new());
+    let quorum = record.quorum;
+    let mut out = Vec::new();
     let mut state = State::start(record, &mut out);
     let entries: Vec<Entry> = (0..COUNT).map(entry).collect();
     let tails: Vec<Tail> = (0..3)
@@ -145,7 +153,8 @@ fn range_lookup_matches_linear_search() {
 
 #[test]
 fn entries_above_the_lafr_need_repair_only_where_the_fence_response_lacks_them() {
-    let (mut state, mut out) = (fenced(3), Vec::new());
+    let mut state = fenced(3);
+    let mut out = Vec::new();
     for (slot, last) in [(0, 9), (1, 9), (2, 6)] {
         let tail = tail(&[run(0, last)], &[], Some(9), false);
         let tail = Tail { lafr: Some(EntryId(4)), entries: vec![entry(last)], ..tail };

@@ -221,7 +221,8 @@ pub async fn list(meta: &dyn MetadataStore, keys: &Keys) -> Result<View, MetaErr
 }
 
 async fn follow_always(meta: &dyn MetadataStore, keys: &Keys, sender: &watch::Sender<Arc<View>>) {
-    let (mut rng, mut failures) = (Rng::from_system(), 0);
+    let mut rng = Rng::from_system();
+    let mut failures = 0;
     loop {
         match follow(meta, keys, sender).await {
             Ok(()) => failures = 0,
@@ -311,8 +312,9 @@ mod tests {
     #[tokio::test]
     async fn records_and_leases_are_followed() {
         let clock = Arc::new(ManualClock::default());
-        let (store, keys, tasks) =
-            (Arc::new(MemoryStore::new(clock.clone())), Keys::new("test"), TaskGroup::new());
+        let store = Arc::new(MemoryStore::new(clock.clone()));
+        let keys = Keys::new("test");
+        let tasks = TaskGroup::new();
         put(&store, Op::put(keys.bookie(&id()), record("h:1").encode())).await;
         let registry = Registry::start(store.clone(), keys.clone(), &tasks).await.unwrap();
         assert_eq!((registry.resolve())(&id()), Some("h:1".into()));
@@ -320,7 +322,8 @@ mod tests {
         registry.until(|view| view.address(&id()).as_deref() == Some("h:2")).await.unwrap();
         let lease = store.lease_grant(Duration::from_secs(10)).await.unwrap();
         let live = LiveRecord { incarnation: Incarnation(1), address: "h:3".into(), process: 7 };
-        let (key, value) = (keys.live_bookie(&id()), live.encode());
+        let key = keys.live_bookie(&id());
+        let value = live.encode();
         put(&store, Op::Put { key, value, lease: Some(lease) }).await;
         registry.until(|view| view.address(&id()).as_deref() == Some("h:3")).await.unwrap();
         clock.advance(Duration::from_secs(11));
@@ -336,7 +339,8 @@ mod tests {
     #[tokio::test]
     async fn events_missed_by_an_overflowed_watch_are_relisted() {
         let store = Arc::new(MemoryStore::new(Arc::new(ManualClock::default())));
-        let (keys, tasks) = (Keys::new("test"), TaskGroup::new());
+        let keys = Keys::new("test");
+        let tasks = TaskGroup::new();
         let registry = Registry::start(store.clone(), keys.clone(), &tasks).await.unwrap();
         // Overflow the watch's buffer without letting the registry task run.
         for n in 0..3000 {

@@ -234,7 +234,8 @@ impl LiveRecord {
     /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let (incarnation, process) = (self.incarnation.0, self.process);
+        let incarnation = self.incarnation.0;
+        let process = self.process;
         framed(&PbLive { incarnation, address: self.address.clone(), process })
     }
 
@@ -303,7 +304,8 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_never_panics(bytes: Vec<u8>) {
-            let (_record, _live) = (BookieRecord::decode(&bytes), LiveRecord::decode(&bytes));
+            let _record = BookieRecord::decode(&bytes);
+            let _live = LiveRecord::decode(&bytes);
         }
     }
 }

@@ -182,7 +182,8 @@ pub struct Waiting {
 /// # Errors
 /// The metadata store returned an error, or a record cannot be decoded.
 pub async fn waiting(meta: &dyn MetadataStore, keys: &Keys) -> Result<Vec<Waiting>, MetaError> {
-    let (mut all, decided) = (Vec::new(), accepted(meta, keys).await?);
+    let mut all = Vec::new();
+    let decided = accepted(meta, keys).await?;
     for stored in list_all(meta, &keys.seen_prefix()).await? {
         let record = decode(&stored)?;
         if let (Some(bookie), Some(saw)) = (keys.bookie_of_seen_key(&stored.key), record.waits)
@@ -274,7 +275,8 @@ mod tests {
 
     #[test]
     fn disk_rollback_is_detected_only_against_the_same_incarnation() {
-        let (store, other) = (Incarnation(1), Incarnation(2));
+        let store = Incarnation(1);
+        let other = Incarnation(2);
         let record = RollbackRecord { count: 7, waits: None, kept: Some((store, 7)) }.counted(9);
         assert!(record.is_ahead(store, 6));
         assert!(!record.is_ahead(store, 7), "a crash between the count and the disk");
@@ -312,7 +314,8 @@ mod tests {
     #[tokio::test]
     async fn accepting_a_rollback_resumes_bookies_and_reuses_no_id() {
         let meta = MemoryStore::new(Arc::new(ManualClock::default()));
-        let (keys, id) = (Keys::new("c"), BookieId::new("b").unwrap());
+        let keys = Keys::new("c");
+        let id = BookieId::new("b").unwrap();
         let saw = sight(9, 25_000);
         let (record, unchanged) = read(&meta, &keys.seen(&id)).await.unwrap();
         let waits = RollbackRecord { waits: Some(saw), ..record };

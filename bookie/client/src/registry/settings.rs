@@ -227,7 +227,8 @@ mod tests {
 
     #[test]
     fn golden_keys_and_bytes() {
-        let (keys, id) = (Keys::new("c"), BookieId::new("b.1").unwrap());
+        let keys = Keys::new("c");
+        let id = BookieId::new("b.1").unwrap();
         let rack = Rack { group: "g".into(), rack: "r".into(), hostname: None };
         let affinity = Affinity { primary: vec!["g".into()], secondary: vec!["h".into()] };
         let mut settings = Settings::default();

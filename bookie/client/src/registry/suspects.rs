@@ -120,7 +120,9 @@ impl SuspectDetector {
                     suspect(None, Suspicion::Damaged);
                 }
                 observed.settled |= given_up && !past.given_up && !first;
-                (past.unusable, past.given_up, past.damage) = (unusable, given_up, damage);
+                past.unusable = unusable;
+                past.given_up = given_up;
+                past.damage = damage;
             }
             if known.is_some_and(|known| known.live.is_some()) {
                 observed.settled |= past.absent.take().is_some();
@@ -187,7 +189,8 @@ mod tests {
     #[test]
     fn a_bookie_without_a_lease_is_suspect_after_the_grace_and_once() {
         let mut absence = SuspectDetector::new(PATIENCE);
-        let (alive, dead) = (view(1, NodeState::ReadWrite, true), view(1, NodeState::ReadWrite, false));
+        let alive = view(1, NodeState::ReadWrite, true);
+        let dead = view(1, NodeState::ReadWrite, false);
         assert_eq!(absence.observe(&alive, at(0)), Observed::default(), "nothing is due while all live");
         let observed = absence.observe(&dead, at(1));
         assert_eq!((observed.suspects.len(), observed.again), (0, Some(at(6))));
@@ -211,7 +214,8 @@ mod tests {
         let reported = [(1, 0), (1, 1), (1, 1), (1, 2), (2, 2), (2, 0), (3, 0)].map(|(boot, damage)| {
             let mut view = view(1, NodeState::ReadWrite, true);
             let record = view.bookies.get_mut(&id()).unwrap().record.as_mut().unwrap();
-            (record.boot, record.damage) = (boot, damage);
+            record.boot = boot;
+            record.damage = damage;
             absence.observe(&view, at(0)).suspects.pop().map(|suspect| suspect.why)
         });
         let damaged = Some(Suspicion::Damaged);

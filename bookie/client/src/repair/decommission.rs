@@ -218,7 +218,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_registered_stopped_bookie_can_be_removed() {
         let store = MemoryStore::new(Arc::new(ManualClock::default()));
-        let (keys, id) = (Keys::new("c"), BookieId::new("b1").unwrap());
+        let keys = Keys::new("c");
+        let id = BookieId::new("b1").unwrap();
         let put = async |op| {
             store.txn(Txn { compares: vec![], ops: vec![op] }).await.unwrap();
         };

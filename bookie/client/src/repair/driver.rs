@@ -192,7 +192,8 @@ async fn restore_copy(deps: &RepairDeps<'_>, ledger: &ClosedLedger, job: &Job) -
 /// Chooses a bookie outside the ensemble for the job's slot, taking the location of the remaining members
 /// into account.
 fn destination(deps: &RepairDeps<'_>, ledger: &ClosedLedger, job: &Job) -> Option<BookieRef> {
-    let (members, slot) = (&ledger.fragments[job.fragment].ensemble, job.slot);
+    let members = &ledger.fragments[job.fragment].ensemble;
+    let slot = job.slot;
     let all: Vec<BookieRef> = members.iter().flatten().cloned().collect();
     let stays = |(at, member): (usize, &Option<BookieRef>)| member.clone().filter(|_| at != slot as usize);
     let keep: Vec<BookieRef> = members.iter().enumerate().filter_map(stays).collect();

@@ -30,7 +30,8 @@ pub fn record_holder(keys: &Keys, ledger: LedgerId, holder: &BookieRef) -> Op {
 /// another incarnation is not listed.
 #[must_use]
 pub fn holder_updates(keys: &Keys, ledger: LedgerId, old: &[Fragment], new: &[Fragment]) -> Vec<Op> {
-    let (before, after) = (members(old), members(new));
+    let before = members(old);
+    let after = members(new);
     let left = before.iter().filter(|member| !after.iter().any(|stays| stays.id == member.id));
     let joined = after.iter().filter(|member| !before.contains(member));
     let struck = joined.map(|member| (&member.id, Op::delete(keys.former_holder(ledger, &member.id))));
@@ -100,7 +101,8 @@ mod tests {
     /// twice.
     #[test]
     fn each_bookie_is_recorded_once_with_its_latest_incarnation() {
-        let (keys, ledger) = (Keys::new("c"), LedgerId(5));
+        let keys = Keys::new("c");
+        let ledger = LedgerId(5);
         let old = [fragment(&[("a", 1), ("x", 1)]), fragment(&[("a", 1), ("x", 2)])];
         let new = [fragment(&[("a", 3), ("d", 1)]), fragment(&[("a", 4), ("d", 1)])];
         let latest = BookieRef { id: BookieId::new("x").unwrap(), incarnation: Incarnation(2) };

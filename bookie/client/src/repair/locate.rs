@@ -367,8 +367,8 @@ impl Copies {
     /// before the entries that are only in fragments which the record does not know.
     fn close(&self, record: &LedgerRecord, is_complete: bool) -> Option<ClosedLedger> {
         let ending_at = |last| {
-            let (state, repair) =
-                (LedgerState::Closed { last, length: 0 }, close_repair(&record.repair, last));
+            let state = LedgerState::Closed { last, length: 0 };
+            let repair = close_repair(&record.repair, last);
             LedgerRecord { state, repair, ..record.clone() }.closed().map(|ledger| self.assign(&ledger))
         };
         let whole = ending_at(Some(self.sealed.or(self.highest().filter(|_| is_complete))?))?;

@@ -82,7 +82,8 @@ impl<'i> OpenLedgerScan<'i> {
         // A range that is in doubt because of corruption may cover ids that were never written. Find the last
         // entry first and then ask the member again, because the ledger is still growing.
         if job.ids.last == NO_END {
-            let (mut last, mut sure) = (None, 0);
+            let mut last = None;
+            let mut sure = 0;
             for any in &record.fragments[job.fragment].ensemble {
                 let has = match any {
                     Some(any) => self.ask(any, record.id, job.ids).await,

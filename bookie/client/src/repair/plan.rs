@@ -132,7 +132,8 @@ pub fn needs(ledger: &ClosedLedger, status: impl Fn(&BookieRef) -> MemberStatus)
 pub fn jobs_to_leave(ledger: &ClosedLedger, bookie: &BookieRef) -> Vec<Job> {
     let job = |fragment: usize| {
         let slot = ledger.fragments[fragment].ensemble.iter().position(|it| it.as_ref() == Some(bookie))?;
-        let (ids, copies) = (ids_of(ledger, fragment)?, ledger.quorum.write());
+        let ids = ids_of(ledger, fragment)?;
+        let copies = ledger.quorum.write();
         Some(Job { fragment, slot: slot as u32, ids, keep: None, copies })
     };
     (0..ledger.fragments.len()).filter_map(job).collect()

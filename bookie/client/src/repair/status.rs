@@ -136,7 +136,8 @@ mod tests {
 
     fn view(bookies: &[(&str, u64, NodeState, bool)]) -> Arc<View> {
         let one = |(name, incarnation, state, live): &(&str, u64, NodeState, bool)| {
-            let (incarnation, address) = (Incarnation(*incarnation), "h:1".to_owned());
+            let incarnation = Incarnation(*incarnation);
+            let address = "h:1".to_owned();
             let live = live.then(|| LiveRecord { incarnation, address: address.clone(), process: 1 });
             let labels = Labels::default();
             let record = BookieRecord {
@@ -205,7 +206,8 @@ mod tests {
         let started = |boot, damage| {
             let mut seen = View::clone(&view(&[("a", 1, NodeState::ReadWrite, true)]));
             let record = seen.bookies.values_mut().find_map(|known| known.record.as_mut()).unwrap();
-            (record.boot, record.damage) = (boot, damage);
+            record.boot = boot;
+            record.damage = damage;
             seen
         };
         for (damage, holds) in [(0, true), (1, false)] {

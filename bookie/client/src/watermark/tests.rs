@@ -66,7 +66,8 @@ async fn no_ledger_is_created_below_the_bookie_watermark() {
     for moment in 0..12 {
         let meta = store();
         let (mut machine, mut effect) = Raise::new(keys(), LedgerId(10));
-        let (mut steps, mut created) = (0, false);
+        let mut steps = 0;
+        let mut created = false;
         let told = loop {
             if steps == moment {
                 created = create(&meta, 7).await;
@@ -131,7 +132,8 @@ async fn two_controllers_end_at_the_higher_mark() {
 
 #[test]
 fn ids_expire_only_after_three_id_lifetimes() {
-    let (mut leased, hour) = (LeaseHistory::default(), ID_LIFETIME);
+    let mut leased = LeaseHistory::default();
+    let hour = ID_LIFETIME;
     let at = |hours: u32| Mono::ZERO + hour * hours;
     assert_eq!(leased.saw(at(0), LedgerId(10_001)), None);
     assert_eq!(leased.saw(at(2), LedgerId(20_001)), None);

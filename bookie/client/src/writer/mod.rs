@@ -180,11 +180,13 @@ impl LedgerWriter {
         let SlotAdd { slot, generation, .. } = add;
         let send = |entries: Vec<Entry>| {
             if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
-                let (first, last) = (first.id, last.id);
+                let first = first.id;
+                let last = last.id;
                 self.send_piece(SlotAdd { slot, generation, first, last, entries });
             }
         };
-        let (mut piece, mut bytes) = (Vec::new(), 0);
+        let mut piece = Vec::new();
+        let mut bytes = 0;
         for entry in add.entries {
             if bytes + entry.size() > ADD_BYTES {
                 send(std::mem::take(&mut piece));
@@ -200,7 +202,8 @@ impl LedgerWriter {
         let SlotAdd { slot, generation, first, last, entries } = add;
         let to = self.state.slot(slot);
         let Some(bookie) = &to.bookie else { return };
-        let (ledger, events) = (self.state.ledger(), self.events.clone());
+        let ledger = self.state.ledger();
+        let events = self.events.clone();
         let add = Add {
             ledger,
             term: self.state.term(),
@@ -223,9 +226,10 @@ impl LedgerWriter {
 
     /// Sends an empty add to check that the slot's bookie is reachable and has the same incarnation.
     fn send_probe(&self, slot: u32, bookie: &BookieRef) {
-        let (generation, has_attributes) =
-            (self.state.slot(slot).generation, self.state.slot(slot).has_attributes);
-        let (ledger, events) = (self.state.ledger(), self.events.clone());
+        let generation = self.state.slot(slot).generation;
+        let has_attributes = self.state.slot(slot).has_attributes;
+        let ledger = self.state.ledger();
+        let events = self.events.clone();
         let add = Add {
             ledger,
             term: self.state.term(),
@@ -251,7 +255,9 @@ impl LedgerWriter {
 
     fn commit(&mut self, mut record: LedgerRecord) {
         record.op_id = self.client.op_id();
-        let (client, events, ledger) = (self.client.clone(), self.events.clone(), self.state.ledger());
+        let client = self.client.clone();
+        let events = self.events.clone();
+        let ledger = self.state.ledger();
         let over = self.state.revision();
         let before = &self.state.record().fragments;
         let ops = former_holders::holder_updates(&client.keys, ledger, before, &record.fragments);
@@ -277,7 +283,9 @@ impl LedgerWriter {
         }
         self.readmit_due = true;
         let after = self.readmit_retries.next_delay();
-        let (events, ledger, stop) = (self.events.clone(), self.state.ledger(), self.client.tasks.token());
+        let events = self.events.clone();
+        let ledger = self.state.ledger();
+        let stop = self.client.tasks.token();
         self.client.tasks.spawn("readmission", OnFailure::Log, async move {
             tokio::select! {
                 () = stop.cancelled() => {}

@@ -21,8 +21,11 @@ const FIRST: &str = "/d/segments/0000000000000001.seg";
 
 fn config() -> Config {
     let mut config = test_values::config(false);
-    (config.entry_bytes_max, config.write_cache, config.punch_bytes) = (200_000, 2 << 20, 128 << 10);
-    (config.journal_file_size, config.journal_file_size_first) = (4 << 20, 4 << 20);
+    config.entry_bytes_max = 200_000;
+    config.write_cache = 2 << 20;
+    config.punch_bytes = 128 << 10;
+    config.journal_file_size = 4 << 20;
+    config.journal_file_size_first = 4 << 20;
     config
 }
 
@@ -53,7 +56,8 @@ fn with_bulk_file(disk: &SimDisk) -> Steps {
 }
 
 fn read(steps: &Steps, ledger: u64, first: u64) -> ReadAnswer {
-    let (first, last) = (EntryId(first), EntryId(99));
+    let first = EntryId(first);
+    let last = EntryId(99);
     steps.read(Read { ledger: LedgerId(ledger), first, last, bytes_max: 1 << 20, class: ReadClass::Tail })
 }
 
@@ -158,7 +162,8 @@ fn pooled_payloads_are_written_in_place_at_any_alignment() {
         let start = [0, 1, 102, 4095, 4096, 2000][id as usize];
         entry(1, id, Bytes::from_owner(buffer).slice(start..start + if id == 0 { 65_536 } else { SIZE }))
     };
-    let (dir, entries) = (tempfile::tempdir().unwrap(), (0..6).map(pooled).collect::<Vec<_>>());
+    let dir = tempfile::tempdir().unwrap();
+    let entries = (0..6).map(pooled).collect::<Vec<_>>();
     for is_flushed in [false, true] {
         let config = Config { data_dir: dir.path().join(is_flushed.to_string()), ..config() };
         let mut steps = open_with(config.clone(), RealDisk::shared());

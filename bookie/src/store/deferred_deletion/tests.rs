@@ -43,7 +43,9 @@ fn with(disk: &SimDisk, extension: &str) -> Vec<u64> {
 }
 
 fn reads(steps: &Steps, ledger: u64) -> bool {
-    let (ledger, first, last) = (LedgerId(ledger), EntryId(0), EntryId(9));
+    let ledger = LedgerId(ledger);
+    let first = EntryId(0);
+    let last = EntryId(9);
     let read = Read { ledger, first, last, bytes_max: 1 << 20, class: ReadClass::Tail };
     matches!(steps.read(read), ReadAnswer::Found(entries) if entries.len() == 10)
 }

@@ -78,7 +78,8 @@ fn generation(disk: &SimDisk, path: &Path) -> u64 {
 fn readable(steps: &Steps) -> u64 {
     let mut found = 0;
     for (ledger, id) in LEDGERS.into_iter().flat_map(|ledger| (0..ENTRIES).map(move |id| (ledger, id))) {
-        let (ledger, first) = (LedgerId(ledger), EntryId(id));
+        let ledger = LedgerId(ledger);
+        let first = EntryId(id);
         match steps.read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail }) {
             ReadAnswer::Found(_) => found += 1,
             ReadAnswer::Unknown(_) => {}
@@ -118,10 +119,12 @@ fn every_file_that_is_lost_or_cut_short_is_named_and_nothing_is_changed() {
     let sound = killed();
     let all = LEDGERS.len() as u64 * ENTRIES;
     assert_eq!(readable(&open(&sound.fork(), true).unwrap()), all);
-    let (segments, journals) = (names(&sound, "seg"), names(&sound, "jnl"));
+    let segments = names(&sound, "seg");
+    let journals = names(&sound, "jnl");
     assert!(segments.len() >= 2 && journals.len() >= 3, "{segments:?} {journals:?}");
     let manifest = PathBuf::from("/d/manifest.redb");
-    let (mut refused, mut spared) = (0, Vec::new());
+    let mut refused = 0;
+    let mut spared = Vec::new();
     for path in segments.iter().chain(&journals).chain([&manifest]) {
         let len = sound.files().into_iter().find(|(file, _)| file == path).unwrap().1;
         for left in [None, Some(0), Some(len / 2)] {
@@ -175,7 +178,8 @@ fn data_without_a_format_file_is_never_formatted_over() {
 #[test]
 fn an_unreadable_page_counts_as_a_loss_and_the_store_still_opens() {
     let all = LEDGERS.len() as u64 * ENTRIES;
-    let (mut refused, mut spared) = (0, 0);
+    let mut refused = 0;
+    let mut spared = 0;
     for sound in [killed_at_rest(true), killed_at_rest(false)] {
         let other = |path: &Path| path.extension().is_none_or(|is| is != "seg") && !path.ends_with("FORMAT");
         for (path, len) in sound.files().into_iter().filter(|(path, len)| other(path) && *len > 0) {

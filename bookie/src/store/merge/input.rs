@@ -59,7 +59,8 @@ impl<'a> Inputs<'a> {
 
     /// Returns the next entries of one ledger: at least `least` bytes, or all that remain.
     pub(super) fn next(&mut self, least: usize) -> Result<Option<(LedgerId, Vec<Entry>)>, Stopped> {
-        let (mut out, mut bytes): (Vec<Entry>, usize) = (Vec::new(), 0);
+        let mut out: Vec<Entry> = Vec::new();
+        let mut bytes: usize = 0;
         let mut of = None;
         while let Some((at, (ledger, id))) = self.lowest()? {
             let copy = out.last().filter(|last| last.id == id);

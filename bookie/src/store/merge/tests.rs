@@ -17,8 +17,10 @@ const RUN: u64 = 10;
 fn open(disk: &SimDisk) -> Steps {
     let mut config = test_values::config(false);
     config.small_run = 0;
-    (config.segment_files, config.footer_cache) = (2, 600);
-    (config.journal_file_size, config.journal_file_size_first) = (1 << 20, 1 << 20);
+    config.segment_files = 2;
+    config.footer_cache = 600;
+    config.journal_file_size = 1 << 20;
+    config.journal_file_size_first = 1 << 20;
     Steps::open(config, Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0))).unwrap()
 }
 
@@ -31,7 +33,8 @@ fn add(steps: &mut Steps, flush: u64, size: usize) {
 }
 
 fn reads(steps: &Steps, id: u64, size: usize) -> bool {
-    let (first, last) = (EntryId(id), EntryId(id));
+    let first = EntryId(id);
+    let last = EntryId(id);
     let read = Read { ledger: LedgerId(1), first, last, bytes_max: 1 << 20, class: ReadClass::Tail };
     matches!(steps.read(read), ReadAnswer::Found(entries) if entries == [test_values::patterned(1, id, size)])
 }

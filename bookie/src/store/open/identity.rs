@@ -65,7 +65,8 @@ impl Opening<'_> {
     /// Formats a store: identities first, `FORMAT` last, so that a store with a `FORMAT` has its identities.
     fn fresh(&self, (shards, data_dirs, journal_dirs): (u16, u16, u16)) -> Result<Format, OpenError> {
         let mut rng = self.config.seed.map_or_else(Rng::from_system, Rng::seeded);
-        let (store, cluster) = (rng.next_u64(), self.config.cluster.clone());
+        let store = rng.next_u64();
+        let cluster = self.config.cluster.clone();
         let format = Format { version: PLAIN_VERSION, store, cluster, shards, data_dirs, journal_dirs };
         let incarnation = Incarnation(rng.next_u64() >> 1 | 1);
         for place in &self.shard_paths {

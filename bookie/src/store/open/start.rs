@@ -107,7 +107,8 @@ impl Store {
         let now = self.clock.mono();
         let mut shard = self.shard.lock();
         shard.segments = Arc::new(SegmentSet { all: segments });
-        (shard.dead_below, shard.dead_below_durable) = (content.dead_below, content.dead_below);
+        shard.dead_below = content.dead_below;
+        shard.dead_below_durable = content.dead_below;
         shard.covered_due = content.dead_below.is_some();
         for (id, row) in &content.ledgers {
             let ledger = Ledger { row: row.clone(), deleted: row.tombstone, ..Ledger::default() };

@@ -41,7 +41,8 @@ fn another_number_of_shards_is_no_loss() {
 /// A store of three shards in three data and two journal directories, as the command line lays it out.
 fn spread(dirs: [&str; 5]) -> Config {
     let [data_dir, d1, d2, j0, j1] = dirs.map(PathBuf::from);
-    let (more_data_dirs, journal_dirs) = (vec![d1, d2], vec![j0, j1]);
+    let more_data_dirs = vec![d1, d2];
+    let journal_dirs = vec![j0, j1];
     Config {
         shards: 3,
         data_dir: data_dir.join("bookie"),

@@ -296,7 +296,8 @@ impl Backend {
         // As in Pulsar, a missing topic is created if auto-creation is allowed.
         let handle =
             self.0.topic_or_auto_create(topic).await.map_err(|error| api_error(topic, None, error))?;
-        let (name, at) = (subscription.clone(), positions::entry_target(&at));
+        let name = subscription.clone();
+        let at = positions::entry_target(&at);
         let request = |reply| Request::CreateSubscription(name, at, properties, reply);
         handle.admin(request).await.map_err(|error| api_error(topic, Some(subscription), error))
     }

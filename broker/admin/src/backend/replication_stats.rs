@@ -11,7 +11,8 @@ pub(super) fn by_cluster(topic: &Snapshot) -> BTreeMap<String, ReplicatorStats> 
     for replicator in &topic.replicators {
         let sub =
             topic.subscriptions.iter().find(|sub| target_cluster(&sub.name) == Some(&replicator.cluster));
-        let (consumer, stall) = (sub.and_then(|sub| sub.consumers.first()), replicator.stall.as_ref());
+        let consumer = sub.and_then(|sub| sub.consumers.first());
+        let stall = replicator.stall.as_ref();
         let stats = ReplicatorStats {
             msg_rate_out: replicator.rates[0],
             msg_throughput_out: replicator.rates[1],

@@ -114,7 +114,8 @@ fn publisher(p: &PublisherSnapshot) -> PublisherStats {
 }
 
 fn subscription(sub: &SubscriptionSnapshot) -> SubscriptionStats {
-    let (d, events) = (&sub.dispatcher, sub.throttle_events);
+    let d = &sub.dispatcher;
+    let events = sub.throttle_events;
     let [msg_rate_out, msg_throughput_out, msg_rate_redeliver, message_ack_rate, msg_rate_expired] =
         sub.rates;
     let key_shared = sub.mode.filter(|mode| mode.kind == SubscriptionType::KeyShared);

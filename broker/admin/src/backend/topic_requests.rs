@@ -96,7 +96,8 @@ impl Backend {
     /// A snapshot that lists all ledgers. The topic holds only a part of them in memory at a time.
     pub(super) async fn full_snapshot(&self, name: &TopicName) -> Result<Snapshot, ApiError> {
         let mut snapshot = self.snapshot_of(name).await?;
-        let (count, ledgers) = (snapshot.ledger.ledger_count, &mut snapshot.ledger.ledgers);
+        let count = snapshot.ledger.ledger_count;
+        let ledgers = &mut snapshot.ledger.ledgers;
         if (ledgers.len() as u64) < count {
             ledgers.drain(..ledgers.len() - 1);
             while let Some(through) =

@@ -29,7 +29,8 @@ impl Cursor {
             None | Some("-1") => Some(None),
             Some(number) => number.parse().ok().map(Some),
         };
-        let (partition, index) = (optional()?, optional()?.unwrap_or(0));
+        let partition = optional()?;
+        let index = optional()?.unwrap_or(0);
         parts.next().is_none().then_some(Self { partition, position, index })
     }
 

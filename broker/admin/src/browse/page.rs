@@ -54,7 +54,8 @@ struct Item {
 impl Collected {
     fn push(&mut self, found: Found, request: &PageRequest<'_>) {
         let Found { message, .. } = &found;
-        let (version, value) = (message.metadata.schema_version.as_deref(), &message.payload);
+        let version = message.metadata.schema_version.as_deref();
+        let value = &message.payload;
         let may_have_schema =
             (version.is_some() || value.starts_with(&[0])) && value.len() <= DECODED_BYTES_MAX;
         // Copies, because the originals would keep their whole entry in memory.
@@ -94,7 +95,8 @@ pub(crate) async fn read_page(
     request: &PageRequest<'_>,
 ) -> Result<MessagePage, ApiError> {
     let mut scan = Scan::new(backend, topic, request.subscription, request.selection);
-    let (mut page, mut first) = (Collected::default(), Cursor::start(topic.partition_index()));
+    let mut page = Collected::default();
+    let mut first = Cursor::start(topic.partition_index());
     if let Some(ms) = request.since_ms {
         first.position = backend.request(topic, None, |reply| AdminRequest::FindBrowsed(ms, reply)).await?;
     }
@@ -141,9 +143,11 @@ async fn decode(
         if let Some((version, value)) = encoded.filter(|_| message.value.is_some()) {
             let json = decoder.to_json(version.as_deref(), &value).await;
             if let Some(mut json) = json.map_err(|error| ApiError::Unavailable(error.to_string()))? {
-                (message.truncated, message.decoded) = (json.len() > value_bytes_max, true);
+                message.truncated = json.len() > value_bytes_max;
+                message.decoded = true;
                 json.truncate(json.floor_char_boundary(value_bytes_max));
-                (message.value, message.encoding) = (Some(json), ValueEncoding::Text);
+                message.value = Some(json);
+                message.encoding = ValueEncoding::Text;
             }
         }
         messages.push(message);
@@ -159,7 +163,8 @@ async fn newest(
     mut until: Position,
     request: &PageRequest<'_>,
 ) -> Result<(Collected, bool), ApiError> {
-    let (mut page, mut step) = (Collected::default(), 1);
+    let mut page = Collected::default();
+    let mut step = 1;
     // A step that stopped early would leave a gap.
     scan.stops_in_time = false;
     while !page.is_full(request.limit)
@@ -179,13 +184,15 @@ async fn newest(
         earlier.0.append(&mut page.0);
         page = Collected(earlier.0, earlier.1 + page.1);
         page.keep_newest(request.limit);
-        (until, step) = (position, STEP_BACK_MAX.min(step * 2));
+        until = position;
+        step = STEP_BACK_MAX.min(step * 2);
     }
     Ok((page, false))
 }
 
 fn render(Found { message, offset, unreadable }: Found, value_bytes_max: usize) -> BrowsedMessage {
-    let (metadata, payload) = (message.metadata, message.payload);
+    let metadata = message.metadata;
+    let payload = message.payload;
     let length = payload.len().min(value_bytes_max);
     let (value, encoding) = match str::from_utf8(&payload) {
         Ok(text) => (text[..text.floor_char_boundary(length)].to_owned(), ValueEncoding::Text),

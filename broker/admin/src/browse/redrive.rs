@@ -99,8 +99,8 @@ impl Redrive {
         if !self.is_dry_run && !groups.is_empty() {
             self.prepare_subscription().await?;
         }
-        let (until, mut left) =
-            (Instant::now() + PUBLISH_TIME_MAX, groups.values().map(Vec::len).sum::<usize>());
+        let until = Instant::now() + PUBLISH_TIME_MAX;
+        let mut left = groups.values().map(Vec::len).sum::<usize>();
         for (to, letters) in groups {
             let schema_of = |letter: &Found| letter.message.metadata.schema_version.clone();
             for run in letters.chunk_by(|a, b| schema_of(a) == schema_of(b)) {
@@ -114,7 +114,8 @@ impl Redrive {
                 left -= sent;
                 if left > 0 && !self.is_dry_run && Instant::now() >= until {
                     // The next request scans the same messages, without those that are now acknowledged.
-                    let (scanned, next) = (result.redriven.values().sum(), Some(self.from.to_string()));
+                    let scanned = result.redriven.values().sum();
+                    let next = Some(self.from.to_string());
                     return Ok(RedriveResult { scanned, next, skipped: BTreeMap::new(), ..result });
                 }
             }
@@ -124,7 +125,9 @@ impl Redrive {
 
     /// Creates the subscription if it is missing, and marks it so that it does not expire.
     async fn prepare_subscription(&self) -> Result<(), ApiError> {
-        let (backend, topic, name) = (&self.backend, &self.topic, &self.subscription);
+        let backend = &self.backend;
+        let topic = &self.topic;
+        let name = &self.subscription;
         let mut mark = BTreeMap::from([(REDRIVE_PROPERTY.to_owned(), "true".to_owned())]);
         match backend.create_subscription(topic, name, Target::Earliest, mark.clone()).await {
             Err(ApiError::Conflict(_)) => {}
@@ -151,10 +154,14 @@ impl Redrive {
     }
 
     async fn select(&self) -> RestResult<(Vec<Found>, RedriveResult)> {
-        let (backend, topic, name) = (&self.backend, &self.topic, &self.subscription);
+        let backend = &self.backend;
+        let topic = &self.topic;
+        let name = &self.subscription;
         let exists = backend.subscriptions(topic).await?.iter().any(|known| known == name.as_str());
         let mut scan = Scan::new(backend, topic, exists.then_some(name), &self.selection);
-        let (mut letters, mut bytes, at) = (Vec::new(), 0, self.from.position);
+        let mut letters = Vec::new();
+        let mut bytes = 0;
+        let at = self.from.position;
         let collect = |found: Found| {
             let MessageId { entry, batch, .. } = found.message.id;
             let is_other = (position(entry), batch.map_or(0, |(index, _)| index)) != (at, self.from.index);

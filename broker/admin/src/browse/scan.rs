@@ -120,7 +120,8 @@ impl<'a> Scan<'a> {
         until: Option<Position>,
         mut visit: impl FnMut(Found) -> ControlFlow<()>,
     ) -> Result<Stop, ApiError> {
-        let (mut next, mut entries_max) = (from, READ_ENTRIES.0);
+        let mut next = from;
+        let mut entries_max = READ_ENTRIES.0;
         let before = |position, index| Cursor { position, index, ..from };
         loop {
             let subscription = self.subscription.cloned();
@@ -146,7 +147,8 @@ impl<'a> Scan<'a> {
                     return Ok(Stop { next, has_more: true });
                 }
             }
-            (next, entries_max) = (before(read.next, 0), READ_ENTRIES.1.min(entries_max * 2));
+            next = before(read.next, 0);
+            entries_max = READ_ENTRIES.1.min(entries_max * 2);
             if read.is_at_end || (self.stops_in_time && self.is_out_of_time()) {
                 return Ok(Stop { next, has_more: !read.is_at_end });
             }
@@ -186,7 +188,8 @@ impl<'a> Scan<'a> {
         read: ReadEntry,
         ack_set: Vec<u64>,
     ) -> Result<Box<dyn Iterator<Item = Found> + Send>, ApiError> {
-        let (position, partition) = (read.position, self.topic.partition_index());
+        let position = read.position;
+        let partition = self.topic.partition_index();
         let first = read.indexes().start;
         let mut shared =
             MessageMetadata { publish_time: read.entry.header.timestamp_ms, ..Default::default() };
@@ -227,7 +230,9 @@ impl<'a> Scan<'a> {
     /// Finds the chunks before `last`, and joins them. The inner error says why that is impossible.
     async fn join_chunks(&self, last: Entry, mut at: Position) -> Result<Result<Entry, String>, ApiError> {
         let uuid = last.metadata.uuid.clone();
-        let (mut wanted, mut gap, mut bytes) = (last.metadata.chunk_id() - 1, 0, 0);
+        let mut wanted = last.metadata.chunk_id() - 1;
+        let mut gap = 0;
+        let mut bytes = 0;
         let mut found = vec![last];
         while wanted >= 0
             && gap < CHUNK_GAP_MAX
@@ -243,7 +248,8 @@ impl<'a> Scan<'a> {
                     if chunk.metadata.uuid == uuid && chunk.metadata.chunk_id() == wanted =>
                 {
                     found.push(chunk);
-                    (wanted, bytes) = (wanted - 1, bytes + size);
+                    wanted = wanted - 1;
+                    bytes = bytes + size;
                 }
                 _ => gap += 1,
             }

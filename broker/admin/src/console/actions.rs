@@ -66,8 +66,10 @@ pub(super) async fn publish(visit: &Visit<'_>) -> RestResult<Outcome> {
 }
 
 pub(super) async fn seek(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let (topic, name) = (visit.topic()?, SubscriptionName::parse(visit.required("subscription")?)?);
-    let (mut target, mut body) = (topic.clone(), None);
+    let topic = visit.topic()?;
+    let name = SubscriptionName::parse(visit.required("subscription")?)?;
+    let mut target = topic.clone();
+    let mut body = None;
     let suffix = match visit.required("to")? {
         "earliest" => "resetcursor/0".to_owned(),
         "latest" => "skip_all".to_owned(),
@@ -93,7 +95,8 @@ pub(super) async fn seek(visit: &Visit<'_>) -> RestResult<Outcome> {
 }
 
 pub(super) async fn redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let (path, started) = (topic_pages::redrive_path(&visit.topic()?)? + "/redrive", Instant::now());
+    let path = topic_pages::redrive_path(&visit.topic()?)? + "/redrive";
+    let started = Instant::now();
     let field = |name| visit.field(name).map(str::to_owned);
     let mut request = RedriveRequest {
         filter: field("filter"),
@@ -113,8 +116,8 @@ pub(super) async fn redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
         request.from = part.next;
         if request.from.is_none() || started.elapsed() >= REDRIVE_TIME {
             let mut result = json!(total);
-            (result["dryRun"], result["more"]) =
-                (Value::from(request.dry_run), Value::from(request.from.is_some()));
+            result["dryRun"] = Value::from(request.dry_run);
+            result["more"] = Value::from(request.from.is_some());
             return topic_pages::dead_letters(visit, Some(result)).await;
         }
     }

@@ -25,7 +25,8 @@ pub(super) async fn overview(visit: &Visit<'_>) -> RestResult<Outcome> {
 }
 
 pub(super) async fn explain(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let ((known, namespace), mut diagnosis) = (choose_namespace(visit)?, None);
+    let (known, namespace) = choose_namespace(visit)?;
+    let mut diagnosis = None;
     if let Some(name) = visit.field("name") {
         let target = match visit.required("kind")? {
             "topic" => {
@@ -41,7 +42,8 @@ pub(super) async fn explain(visit: &Visit<'_>) -> RestResult<Outcome> {
 }
 
 pub(super) async fn tenants(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let (admin, names) = (visit.metadata()?, visit.own_tenants()?);
+    let admin = visit.metadata()?;
+    let names = visit.own_tenants()?;
     let row = async |name: &geminga_common::names::TenantName| {
         let encoded = percent_encode(name.as_str());
         let get = async |target: String| section(visit.get(&target).await);

@@ -40,7 +40,8 @@ impl Collection {
 
 /// A page of a collection, with one more row at which the next page starts.
 pub(super) async fn list(visit: &Visit<'_>, of: &Collection) -> RestResult<Outcome> {
-    let ((known, namespace), limit) = (choose_namespace(visit)?, (PAGE_ROWS + 1).to_string());
+    let (known, namespace) = choose_namespace(visit)?;
+    let limit = (PAGE_ROWS + 1).to_string();
     let query = paths::query([
         ("from", visit.field("start")),
         ("filter", visit.field("filter")),

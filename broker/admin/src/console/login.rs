@@ -66,8 +66,8 @@ pub(super) fn required(req: &Request, is_post: bool) -> Outcome {
 }
 
 fn set_cookie(connection: &ConnectionInfo, value: &str) -> String {
-    let (secure, expiry) =
-        (connection.is_tls.then_some("; Secure"), value.is_empty().then_some("; Max-Age=0"));
+    let secure = connection.is_tls.then_some("; Secure");
+    let expiry = value.is_empty().then_some("; Max-Age=0");
     let options = [secure, expiry].into_iter().flatten().collect::<String>();
     format!("{COOKIE}={value}; Path=/console; HttpOnly; SameSite=Strict{options}")
 }

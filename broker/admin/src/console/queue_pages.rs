@@ -22,10 +22,12 @@ fn arguments(visit: &Visit<'_>) -> RestResult<Value> {
 
 /// `result` is that of the purge or redrive that the request has run.
 pub(super) async fn queue(visit: &Visit<'_>, result: Option<Value>) -> RestResult<Outcome> {
-    let (queue, name) = (QUEUES.find(visit).await?, visit.required("name")?);
+    let queue = QUEUES.find(visit).await?;
+    let name = visit.required("name")?;
     let explain = section(visit.get(&QUEUES.item(visit, "/explain", name)?).await);
     let exchanges = visit.get(&visit.in_namespace("/amqpExchanges?limit=1000")?).await?;
-    let (mut sources, mut bindings) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut bindings = Vec::new();
     for exchange in exchanges.as_array().into_iter().flatten() {
         sources.push(&exchange["name"]);
         let all = exchange["bindings"].as_array().into_iter().flatten();
@@ -52,7 +54,8 @@ pub(super) async fn exchange(visit: &Visit<'_>) -> RestResult<Outcome> {
 }
 
 pub(super) async fn declare_queue(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let (durable, auto_delete) = (visit.field("transient").is_none(), visit.field("autoDelete").is_some());
+    let durable = visit.field("transient").is_none();
+    let auto_delete = visit.field("autoDelete").is_some();
     let body = json!({ "durable": durable, "autoDelete": auto_delete, "arguments": arguments(visit)? });
     visit.call(Method::PUT, &QUEUES.item(visit, "", visit.required("name")?)?, Some(body)).await?;
     Ok(visit.done("queue", &["name"], "declared"))

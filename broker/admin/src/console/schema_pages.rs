@@ -24,7 +24,8 @@ impl<'a> Schema<'a> {
 
     /// Its path, followed by the suffix for its kind.
     fn path(&self, of_topic: &str, of_subject: &str) -> String {
-        let (namespace, name) = (&self.namespace, percent_encode(self.name));
+        let namespace = &self.namespace;
+        let name = percent_encode(self.name);
         match self.is_subject {
             true => format!("/registry/{namespace}/subjects/{name}{of_subject}"),
             false => format!("/admin/v2/schemas/{namespace}/{name}{of_topic}"),
@@ -50,12 +51,16 @@ fn indented(text: &str) -> String {
     if text.contains('\n') || serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() {
         return text.to_owned();
     }
-    let (mut out, mut depth, mut in_string, mut is_escaped) = (String::new(), 0, false, false);
+    let mut out = String::new();
+    let mut depth = 0;
+    let mut in_string = false;
+    let mut is_escaped = false;
     let line = |depth: usize| format!("\n{}", "  ".repeat(depth.min(20)));
     for c in text.chars() {
         match c {
             _ if in_string => {
-                (in_string, is_escaped) = (is_escaped || c != '"', !is_escaped && c == '\\');
+                in_string = is_escaped || c != '"';
+                is_escaped = !is_escaped && c == '\\';
                 out.push(c);
             }
             '{' | '[' => {
@@ -96,7 +101,8 @@ pub(super) async fn list(visit: &Visit<'_>) -> RestResult<Outcome> {
             json!({ "name": it.name, "kind": kind, "latest": section(it.version(visit, None).await) })
         };
         let rows: Vec<_> = all.iter().skip(visit.offset()).take(PAGE_ROWS).map(row).collect();
-        (data["rows"], data["total"]) = (join_all(rows).await.into(), all.len().into());
+        data["rows"] = join_all(rows).await.into();
+        data["total"] = all.len().into();
     }
     Ok(Outcome::Page("schemas", data))
 }
@@ -114,7 +120,8 @@ pub(super) async fn detail(visit: &Visit<'_>, conflicts: Option<Value>) -> RestR
 
 /// Adds a version, or only checks it.
 pub(super) async fn upload(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let (schema, kind) = (Schema::of(visit)?, visit.required("type")?.trim().to_uppercase());
+    let schema = Schema::of(visit)?;
+    let kind = visit.required("type")?.trim().to_uppercase();
     // Browsers send the line breaks of a text area as CRLF.
     let mut body = json!({ "schema": visit.field("definition").unwrap_or_default().replace("\r\n", "\n") });
     body[if schema.is_subject { "schemaType" } else { "type" }] = kind.into();

@@ -35,7 +35,8 @@ pub(super) async fn list(visit: &Visit<'_>) -> RestResult<Outcome> {
     let (known, namespace) = choose_namespace(visit)?;
     let mut page = json!({ "error": "You may not list any namespace. Open a topic by its name." });
     if let Some(namespace) = &namespace {
-        let (offset, limit) = (visit.offset().to_string(), PAGE_ROWS.to_string());
+        let offset = visit.offset().to_string();
+        let limit = PAGE_ROWS.to_string();
         let query = paths::query([
             ("search", visit.field("search")),
             ("offset", Some(&*offset)),
@@ -82,9 +83,11 @@ pub(super) async fn detail(visit: &Visit<'_>) -> RestResult<Outcome> {
 
 /// The query of a page of messages, from the fields of the search form.
 fn page_query(visit: &Visit<'_>, default_start: &str) -> RestResult<String> {
-    let (id, since) = (visit.field("id").map(str::trim), visit.time("since")?.map(|ms| ms.to_string()));
+    let id = visit.field("id").map(str::trim);
+    let since = visit.time("since")?.map(|ms| ms.to_string());
     let start = if since.is_some() { "earliest" } else { visit.field("start").unwrap_or(default_start) };
-    let (partition, offset) = (visit.field("partition"), visit.field("at"));
+    let partition = visit.field("partition");
+    let offset = visit.field("at");
     let at =
         partition.or(offset).map(|_| format!("{}@{}", partition.unwrap_or_default(), offset.unwrap_or("0")));
     Ok(paths::query([

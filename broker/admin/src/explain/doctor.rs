@@ -32,7 +32,8 @@ fn list_bookies() -> Option<String> {
 
 /// The findings of this broker; none if all is well.
 pub(crate) async fn this_broker(rest: &Rest, explain: Explain) -> Diagnosis {
-    let (name, mut findings) = (rest.backend.this_broker().broker_id, Vec::new());
+    let name = rest.backend.this_broker().broker_id;
+    let mut findings = Vec::new();
     let deadline = Instant::now() + CHECK_TIMEOUT;
     let object_store = async {
         let Some(tier) = rest.backend.0.tier() else { return Ok(()) };
@@ -144,7 +145,8 @@ fn bookie(bookie: &BookieStatus) -> Option<Finding> {
 }
 
 fn rebalance(bookie: &BookieStatus) -> Option<Finding> {
-    let (id, moves) = (&bookie.bookie_id, bookie.rebalance.as_ref()?);
+    let id = &bookie.bookie_id;
+    let moves = bookie.rebalance.as_ref()?;
     let (severity, text) = match &moves.problem {
         Some(problem) => (Warning, format!("Ledgers are moving off bookie {id}, but {problem}.")),
         None => (Info, format!("Ledgers are moving off bookie {id}, with {} left.", size(moves.bytes_left))),

@@ -108,7 +108,8 @@ impl Facts {
 }
 
 async fn is_stalled(backend: &Backend, name: &TopicName, first: &Snapshot) -> Result<bool, ApiError> {
-    let (deadline, mut is_waiting) = (Instant::now() + STALL_TIME, first.ledger.pending_appends > 0);
+    let deadline = Instant::now() + STALL_TIME;
+    let mut is_waiting = first.ledger.pending_appends > 0;
     while is_waiting && Instant::now() < deadline {
         sleep(STALL_CHECK_INTERVAL).await;
         let now = backend.snapshot_of(name).await?.ledger;

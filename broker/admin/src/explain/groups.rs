@@ -84,8 +84,9 @@ fn progress(group: &GroupStatus) -> (&'static str, Severity, String) {
 
 fn out_of_range(group: &GroupStatus) -> Option<String> {
     let describe = |partition: &GroupPartition| {
-        let (offset, start, end) =
-            (partition.committed_offset?, partition.start_offset?, partition.end_offset?);
+        let offset = partition.committed_offset?;
+        let start = partition.start_offset?;
+        let end = partition.end_offset?;
         let name = partition.topic.local();
         (!(start..=end).contains(&offset))
             .then(|| format!("in {name} it is {offset}, but the log runs from {start} to {end}"))

@@ -23,7 +23,8 @@ pub(crate) fn queue(namespace: &NamespaceName, queue: &AmqpQueue, bindings: usiz
         return vec![say("queue_unavailable", Critical, "does not answer.".to_owned(), doctor)];
     };
     let argument = |name: &str| queue.arguments.get(name).map(String::as_str);
-    let (waiting, readers) = (count(ready, "message"), count(consumers, "consumer"));
+    let waiting = count(ready, "message");
+    let readers = count(consumers, "consumer");
     let mut findings = vec![match (consumers, ready) {
         _ if argument("x-queue-type") == Some("stream") => say(
             "queue_consuming",

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 /// `members` are the registered brokers.
 pub(crate) fn explain(reports: &[Arc<Report>], members: &BTreeSet<Node>) -> Vec<Finding> {
-    let (mut findings, mut silent) = (Vec::new(), BTreeSet::new());
+    let mut findings = Vec::new();
+    let mut silent = BTreeSet::new();
     let mut add = |cause, severity, text, list| {
         findings.push(finding(cause, severity, text, Some(format!("geminga admin {list} list"))));
     };

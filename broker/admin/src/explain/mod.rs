@@ -76,7 +76,8 @@ pub(crate) fn sort_by_severity(findings: &mut [Finding]) {
 pub(crate) fn merge(topic: &TopicName, partitions: Vec<Vec<Finding>>) -> Diagnosis {
     let mut all: Vec<Finding> = partitions.into_iter().flatten().collect();
     sort_by_severity(&mut all);
-    let (mut distinct, mut places): (Vec<(Finding, u64)>, _) = (Vec::new(), BTreeMap::new());
+    let mut distinct: Vec<(Finding, u64)> = Vec::new();
+    let mut places = BTreeMap::new();
     for finding in all {
         let place =
             *places.entry((finding.cause.clone(), finding.subscription.clone())).or_insert(distinct.len());

@@ -123,7 +123,8 @@ fn throttled(facts: &Facts) -> Option<Finding> {
 
 fn excluded(facts: &Facts) -> Option<Finding> {
     let publishing = &facts.topic.publishing;
-    let (connected, waiting) = (publishing.publishers.len() as u64, publishing.waiting_producers as u64);
+    let connected = publishing.publishers.len() as u64;
+    let waiting = publishing.waiting_producers as u64;
     if waiting > 0 {
         let holder = &publishing.publishers.first()?.name;
         let text = format!(

@@ -10,7 +10,8 @@ use geminga_proto::admin::Finding;
 use geminga_proto::admin::Severity::{Info, Warning};
 
 pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
-    let (topic, doctor) = (&facts.topic, || Some("geminga admin doctor".to_owned()));
+    let topic = &facts.topic;
+    let doctor = || Some("geminga admin doctor".to_owned());
     let at_risk = topic.ledger.ledgers.iter().filter(|ledger| ledger.under_replicated).count() as u64;
     let replication = (at_risk > 0).then(|| {
         let text = format!(
@@ -40,7 +41,8 @@ finding("entries_set_aside", Warning, text, facts.command("admin topics browse",
 
 /// Why the topic's oldest ledger still exists.
 fn kept(facts: &Facts) -> Option<Finding> {
-    let (topic, rules) = (&facts.topic, &facts.rules);
+    let topic = &facts.topic;
+    let rules = &facts.rules;
     let first =
         topic.ledger.ledgers.iter().find(|ledger| ledger.entries > 0 && facts.name.is_persistent())?;
     let needs_first = |position: Position| (position.ledger, position.entry.0) < (first.id, first.entries);

@@ -108,7 +108,9 @@ impl Rules<'_> {
 
     /// Causes that stop delivery until someone acts.
     fn blocked(&self) -> Option<Finding> {
-        let (sub, rules, oldest) = (self.sub, &self.facts.rules, self.oldest());
+        let sub = self.sub;
+        let rules = &self.facts.rules;
+        let oldest = self.oldest();
         let at_limit: Vec<_> = sub.dispatcher.consumers.iter().filter(|it| it.blocked_on_unacked).collect();
         Some(if sub.consumers.is_empty() {
             let (severity, backlog) = match sub.backlog {
@@ -181,7 +183,8 @@ impl Rules<'_> {
     }
 
     fn keys_blocked(&self) -> Option<Finding> {
-        let (dispatcher, oldest) = (&self.sub.dispatcher, self.oldest());
+        let dispatcher = &self.sub.dispatcher;
+        let oldest = self.oldest();
         let waiting = || dispatcher.draining.iter().filter(|hash| hash.blocked_attempts > 0);
         let holder = waiting().find_map(|hash| dispatcher.consumers.iter().find(|it| it.key == hash.holder));
         let text = if let Some(holder) = holder {
@@ -205,7 +208,8 @@ impl Rules<'_> {
 
     /// Causes that slow delivery down or postpone it.
     fn limited(&self) -> Option<Finding> {
-        let (facts, sub) = (self.facts, self.sub);
+        let facts = self.facts;
+        let sub = self.sub;
         if let Some(scope) = sub.throttled_by.filter(|_| sub.backlog > 0) {
             let (limit, command) = match scope {
                 RateScope::Subscription => {
@@ -234,8 +238,8 @@ impl Rules<'_> {
         let waits = format!("The backlog is {}.{}", self.backlog(), self.oldest());
         Some(match sub.wait_reason? {
             WaitReason::DelayedUntil(due) | WaitReason::DelayedTrackerFull(due) => {
-                let (entries, wait) =
-                    (count(sub.delayed, "delayed entry"), duration(due.saturating_sub(facts.now_ms)));
+                let entries = count(sub.delayed, "delayed entry");
+                let wait = duration(due.saturating_sub(facts.now_ms));
                 self.say(
                     "delayed",
                     Info,
@@ -274,11 +278,15 @@ impl Rules<'_> {
 
     /// The state of a subscription that nothing holds back.
     fn flowing(&self) -> Finding {
-        let (facts, sub, oldest) = (self.facts, self.sub, self.oldest());
-        let (publishing, stored) = (&facts.topic.publishing, facts.topic.ledger.entries);
+        let facts = self.facts;
+        let sub = self.sub;
+        let oldest = self.oldest();
+        let publishing = &facts.topic.publishing;
+        let stored = facts.topic.ledger.entries;
         let is_stuck = facts.backlog_age(sub).is_some_and(|age| age >= STUCK_MS);
         if sub.backlog > 0 && sub.wait_reason != Some(WaitReason::CaughtUp) {
-            let (arriving, acknowledged) = (publishing.rates[0], sub.rates[3]);
+            let arriving = publishing.rates[0];
+            let acknowledged = sub.rates[3];
             let text = format!(
                 "is behind by {}: {arriving:.0} messages per second arrive, and {} acknowledge {acknowledged:.0}.{oldest}",
                 self.backlog(),
@@ -336,7 +344,8 @@ impl Rules<'_> {
     }
 
     fn filtered(&self) -> Option<Finding> {
-        let ([accepted, rejected], filter) = (self.sub.filtered, self.filter()?);
+        let [accepted, rejected] = self.sub.filtered;
+        let filter = self.filter()?;
         let text = format!(
             "has the filter \"{filter}\", which has rejected {} and accepted none.",
             count(rejected, "message")
@@ -358,7 +367,8 @@ impl Rules<'_> {
     }
 
     fn expired(&self) -> Option<Finding> {
-        let (facts, sub) = (self.facts, self.sub);
+        let facts = self.facts;
+        let sub = self.sub;
         let rule = match (facts.rules.expire_after_ms, facts.rules.evict_above_bytes) {
             (Some(ms), _) => format!(" Entries expire after {}.", duration(ms)),
             (None, Some(bytes)) => {
@@ -366,7 +376,8 @@ impl Rules<'_> {
             }
             (None, None) => String::new(),
         };
-        let (entries, ago) = (count(sub.expired, "unacknowledged entry"), facts.since(sub.last_expired_ms));
+        let entries = count(sub.expired, "unacknowledged entry");
+        let ago = facts.since(sub.last_expired_ms);
         let text = format!("has missed {entries} that expired, most recently {ago} ago.{rule}");
         (sub.expired > 0)
             .then(|| self.say("expired", Warning, &text, facts.command("admin topics policies get", "")))

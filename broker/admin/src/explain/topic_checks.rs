@@ -75,9 +75,12 @@ impl Unattended {
 
 /// The main finding of each suspicious topic. One tenant's problem is at most a warning for the cluster.
 pub(super) async fn check(rest: &Rest, explain: Explain, broker: &str, deadline: Instant) -> Vec<Finding> {
-    let (admin, now_ms) = (&rest.backend.0, rest.clock.wall_ms());
+    let admin = &rest.backend.0;
+    let now_ms = rest.clock.wall_ms();
     let (loaded, unloaded) = admin.reported_topics(None).await;
-    let (mut suspects, mut unattended, mut unseen) = (Vec::new(), Unattended::default(), loaded.len());
+    let mut suspects = Vec::new();
+    let mut unattended = Unattended::default();
+    let mut unseen = loaded.len();
     for (topic, oldest_ms) in unloaded.topics.iter().filter_map(|topic| Some((topic, topic.oldest_ms()?))) {
         let is_blocked = admin.backlog_quota(&topic.name).is_some_and(|limit| topic.backlog_bytes() >= limit);
         if is_blocked || oldest_ms + OLD_BACKLOG_MS < now_ms {

@@ -37,7 +37,8 @@ impl rpc::Call for RequestHead {
 
 impl RequestHead {
     pub(super) fn of(call: &Call) -> Self {
-        let (target, content_type) = (call.target.clone(), call.content_type.clone());
+        let target = call.target.clone();
+        let content_type = call.content_type.clone();
         Self { method: call.method.to_string(), target, content_type }
     }
 

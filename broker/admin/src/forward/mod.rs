@@ -117,7 +117,8 @@ impl Forwarder {
         call: &Call,
     ) -> Result<(Response<Bytes>, Retry), CallError> {
         if let Some(peer) = self.core.peers().get(&owner.id) {
-            let (caller, head) = (Some(session.to_caller()), envelope::RequestHead::of(call));
+            let caller = Some(session.to_caller());
+            let head = envelope::RequestHead::of(call);
             let rpc = self.core.rpc();
             let answer = rpc.ask_with(&peer.link, caller, &head, &call.body, EXTENDED_MAX);
             let response = slow_store::forwarded(rpc, &peer.link, ANSWER_TIMEOUT, answer).await?;

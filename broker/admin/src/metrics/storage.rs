@@ -85,7 +85,9 @@ mod tests {
     #[test]
     fn buckets_are_summed_over_active_topics_and_count_entries_per_minute() {
         let mut rates = StorageRates::default();
-        (rates.write_latency[2], rates.write_latency[9], rates.entry_size[8]) = (2.0, 1.0, 3.0);
+        rates.write_latency[2] = 2.0;
+        rates.write_latency[9] = 1.0;
+        rates.entry_size[8] = 3.0;
         let idle = TopicStats::unused();
         let busy = TopicStats { storage_rates: Some(Box::new(rates)), ..idle.clone() };
         let page = |topics: &[&TopicStats]| {

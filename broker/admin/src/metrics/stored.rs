@@ -48,7 +48,8 @@ struct Stored {
 
 impl Stored {
     fn subscription(sub: &SubscriptionStats) -> Self {
-        let (backlog, consumers) = (sub.msg_backlog, sub.consumers.len());
+        let backlog = sub.msg_backlog;
+        let consumers = sub.consumers.len();
         Self { backlog, delayed: sub.msg_delayed.min(backlog), consumers, ..Self::default() }
     }
 

@@ -20,7 +20,8 @@ type Acls = BTreeSet<Acl>;
 pub(crate) fn routes() -> Vec<Route> {
     use NamespaceOperation::{GetPermission, GrantPermission, RevokePermission};
     use Permission::Namespace;
-    let (all, removal) = (namespace_path("/acls"), namespace_path("/acls/remove"));
+    let all = namespace_path("/acls");
+    let removal = namespace_path("/acls/remove");
     vec![
         Route::new(GET, &all, Namespace(GetPermission), list)
             .doc("List the ACLs, including the grants (Geminga extension)"),

@@ -25,8 +25,10 @@ const QUOTA_TYPE: Query = Query::new(
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{NamespacePolicy, TopicPolicy};
-    let (read, write) = (PolicyOperation::Read("backlogQuota"), PolicyOperation::Write("backlogQuota"));
-    let (namespace, topic) = (namespace_path("/backlogQuota"), topic_path("/backlogQuota|backlogQuotaMap"));
+    let read = PolicyOperation::Read("backlogQuota");
+    let write = PolicyOperation::Write("backlogQuota");
+    let namespace = namespace_path("/backlogQuota");
+    let topic = topic_path("/backlogQuota|backlogQuotaMap");
     vec![
         Route::new(GET, namespace_path("/backlogQuotaMap"), NamespacePolicy(read), of_namespace)
             .doc("Get the backlog quotas of a namespace"),

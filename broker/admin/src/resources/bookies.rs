@@ -175,7 +175,8 @@ async fn status_of_all(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<
 }
 
 pub(super) async fn describe_all(admin: &BookieAdmin) -> RestResult<Vec<BookieStatus>> {
-    let (view, mut all) = (admin.view().await?, Vec::new());
+    let view = admin.view().await?;
+    let mut all = Vec::new();
     for id in view.bookies.keys().filter(|id| view.record(id).is_some_and(|it| it.state != NodeState::Gone)) {
         all.push(describe(admin, &view, id.as_str()).await?);
     }
@@ -183,7 +184,8 @@ pub(super) async fn describe_all(admin: &BookieAdmin) -> RestResult<Vec<BookieSt
 }
 
 async fn status(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<BookieStatus>> {
-    let (admin, name) = (admin(rest)?, bookie_name(req)?);
+    let admin = admin(rest)?;
+    let name = bookie_name(req)?;
     Ok(Json(describe(admin, &admin.view().await?, &name).await?))
 }
 

@@ -42,7 +42,8 @@ async fn overrides(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Properti
 }
 
 async fn runtime(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Properties>> {
-    let (settings, defaults) = (rest.namespaces.settings().get(), rest.namespaces.defaults());
+    let settings = rest.namespaces.settings().get();
+    let defaults = rest.namespaces.defaults();
     let fixed = [
         ("clusterName", defaults.replication_name.clone()),
         ("defaultNumberOfNamespaceBundles", defaults.bundles.to_string()),

@@ -76,8 +76,8 @@ async fn messages(
 ) -> RestResult<Json<MessagePage>> {
     let subscription = req.query(SUBSCRIPTION).map(SubscriptionName::parse).transpose()?;
     if let Some(name) = &subscription {
-        let (peek, resource) =
-            (TopicOperation::PeekMessages, Resource::Subscription(topic.clone(), name.clone()));
+        let peek = TopicOperation::PeekMessages;
+        let resource = Resource::Subscription(topic.clone(), name.clone());
         let allowed = rest.session.admin(Permission::Topic(peek), &resource);
         allowed.map_err(|refusal| ApiError::Forbidden(refusal.to_string()))?;
     }
@@ -176,7 +176,8 @@ impl<'a> Browser<'a> {
                 value_bytes_max,
                 decodes: self.req.flag(DECODE),
             };
-            let (limit, name) = (limit.to_string(), subscription.map(SubscriptionName::as_str));
+            let limit = limit.to_string();
+            let name = subscription.map(SubscriptionName::as_str);
             let own = [(FROM, Some(from.as_str())), (LIMIT, Some(limit.as_str())), (SUBSCRIPTION, name)];
             let passed = [SINCE, KEY, FILTER, VALUE_BYTES, DECODE]
                 .map(|parameter| (parameter, self.req.query(parameter)));
@@ -194,9 +195,11 @@ impl<'a> Browser<'a> {
 
     /// Reads one partition after the other.
     async fn in_turn(&self, topic: &TopicName, count: u32, mut from: Cursor) -> RestResult<MessagePage> {
-        let (mut page, started) = (MessagePage::default(), Instant::now());
+        let mut page = MessagePage::default();
+        let started = Instant::now();
         loop {
-            let (index, room) = (from.partition.unwrap_or(0), self.limit - page.messages.len());
+            let index = from.partition.unwrap_or(0);
+            let room = self.limit - page.messages.len();
             let owners = FanOut::new(self.rest);
             let part = self.partition(owners, &topic.partition(index), Start::At(from), room).await?;
             page.messages.extend(part.messages);

@@ -83,12 +83,14 @@ struct ClusterData {
 }
 
 async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>> {
-    let (own, remote) = (rest.namespaces.clusters().names().own, rest.namespaces.clusters().remote());
+    let own = rest.namespaces.clusters().names().own;
+    let remote = rest.namespaces.clusters().remote();
     Ok(names(std::iter::once(own).chain(remote.keys().map(String::as_str).filter(|name| *name != own))))
 }
 
 async fn get(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<ClusterData>> {
-    let (clusters, name) = (rest.namespaces.clusters(), req.param("cluster"));
+    let clusters = rest.namespaces.clusters();
+    let name = req.param("cluster");
     let record = if name == clusters.names().own {
         let this = rest.backend.this_broker();
         Some(RemoteCluster {

@@ -15,7 +15,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub(crate) fn routes() -> Vec<Route> {
-    let (path, permission) = (topic_path("/compaction"), Permission::Topic(TopicOperation::Compact));
+    let path = topic_path("/compaction");
+    let permission = Permission::Topic(TopicOperation::Compact);
     vec![
         Route::new(GET, &path, permission, status).doc("Get the status of the latest compaction"),
         Route::new(PUT, &path, permission, start).doc("Start a compaction"),

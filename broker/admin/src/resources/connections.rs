@@ -117,7 +117,8 @@ fn id_prefix(process: u64) -> String {
 }
 
 fn describe(rest: &Rest, open: &OpenConnection, client: ClientDetails) -> Connection {
-    let ([bytes_out, bytes_in], age) = (open.meter.totals(), rest.clock.mono().saturating_sub(open.opened));
+    let [bytes_out, bytes_in] = open.meter.totals();
+    let age = rest.clock.mono().saturating_sub(open.opened);
     Connection {
         id: format!("{}-{}", id_prefix(rest.forwarder.core.process()), open.number),
         broker: rest.backend.0.cluster().member().name().to_owned(),
@@ -141,7 +142,9 @@ async fn on_this_broker(
     tenant: Option<&TenantName>,
     limit: usize,
 ) -> ConnectionList {
-    let (mut list, mut meters, started) = (ConnectionList::default(), Vec::new(), Instant::now());
+    let mut list = ConnectionList::default();
+    let mut meters = Vec::new();
+    let started = Instant::now();
     let search = req.query(SEARCH).unwrap_or_default();
     for open in rest.limiters.pulsar.connections() {
         let is_listed = |it: &ClientDetails| {
@@ -174,7 +177,8 @@ async fn on_this_broker(
 }
 
 async fn list(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<ConnectionList>> {
-    let (tenant, limit) = (tenant(rest, req).await?, req.number_up_to(LIMIT, LIMIT_MAX)?.unwrap_or(100));
+    let tenant = tenant(rest, req).await?;
+    let limit = req.number_up_to(LIMIT, LIMIT_MAX)?.unwrap_or(100);
     if req.query(PROTOCOL).is_some_and(|it| !PROTOCOLS.contains(&it)) {
         return Err(RestError::invalid(format_args!("protocol must be one of {}", PROTOCOLS.join(", "))));
     }
@@ -204,7 +208,9 @@ async fn list(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<ConnectionL
 }
 
 async fn close(rest: &Rest, req: &Request, _: &()) -> RestResult {
-    let (tenant, id, core) = (tenant(rest, req).await?, req.param("id"), &rest.forwarder.core);
+    let tenant = tenant(rest, req).await?;
+    let id = req.param("id");
+    let core = &rest.forwarder.core;
     let missing = || RestError::not_found(format!("{}: connection {id} is not open", Code::NOT_FOUND));
     let (prefix, number) = id.split_once('-').ok_or_else(missing)?;
     if prefix != id_prefix(core.process()) {

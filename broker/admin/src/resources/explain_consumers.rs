@@ -32,7 +32,8 @@ const TOPICS_MAX: usize = 50;
 const CONCURRENCY: usize = 8;
 
 pub(crate) fn routes() -> Vec<Route> {
-    let (read, admin) = (Permission::Namespace(NamespaceOperation::GetTopics), Permission::TenantAdmin);
+    let read = Permission::Namespace(NamespaceOperation::GetTopics);
+    let admin = Permission::TenantAdmin;
     vec![
         Route::new(GET, namespace_path("/groups/{subscription}/explain"), read, group).doc(
             "Explain the groups, channels and subscriptions of one name in all topics (Geminga extension)",
@@ -82,7 +83,8 @@ async fn topics_of(
     req: &Request,
     namespace: &NamespaceName,
 ) -> RestResult<(Vec<TopicName>, bool)> {
-    let (name, mut topics) = (req.subscription()?, BTreeSet::new());
+    let name = req.subscription()?;
+    let mut topics = BTreeSet::new();
     let target = format!("/{}/localTopics", req.segments[..req.segments.len() - 1].join("/"));
     for (member, answer) in
         every_broker::ask(rest, &target, TIMEOUT, subscribed_here(rest, namespace, &name)).await?
@@ -113,7 +115,8 @@ async fn of_topic(
 }
 
 async fn group(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<Diagnosis>> {
-    let (name, (topics, is_group)) = (&req.subscription()?, topics_of(rest, req, &namespace.name).await?);
+    let name = &req.subscription()?;
+    let (topics, is_group) = topics_of(rest, req, &namespace.name).await?;
     let parts: Vec<_> =
         topics.iter().take(TOPICS_MAX).map(|topic| of_topic(rest, topic, Some(name))).collect();
     let mut findings = Vec::new();
@@ -134,7 +137,8 @@ async fn group(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestRe
             format!("Consumer group {name} has no offset and no assignment."),
         ));
     } else if findings.is_empty() {
-        let (code, namespace) = (Code::SUBSCRIPTION_NOT_FOUND, &namespace.name);
+        let code = Code::SUBSCRIPTION_NOT_FOUND;
+        let namespace = &namespace.name;
         return Err(RestError::not_found(format!(
             "{code}: {namespace} has no group, channel or subscription {name}"
         )));
@@ -162,8 +166,8 @@ async fn with_topic(
 }
 
 async fn queue(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<Diagnosis>> {
-    let (queue, Host(host)) =
-        (find::<AmqpQueue>(rest, req, namespace).await?, Host::extract(rest, req).await?);
+    let queue = find::<AmqpQueue>(rest, req, namespace).await?;
+    let Host(host) = Host::extract(rest, req).await?;
     let bindings = Queues(&host).bindings(&queue.name).await.map_err(failure)?;
     let findings = explain::inventory::queue(&namespace.name, &queue, bindings);
     let topic = queue.topic.as_deref().map(TopicName::parse).transpose()?;

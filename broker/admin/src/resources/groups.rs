@@ -163,8 +163,10 @@ async fn delete(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestR
 }
 
 async fn reset(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<ResetResult>> {
-    let (name, ResetRequest { to, topic, dry_run }) = (req.subscription()?, typed(req.json_required()?)?);
-    let (groups, namespace) = (rest.backend.0.groups(), &namespace.name);
+    let name = req.subscription()?;
+    let ResetRequest { to, topic, dry_run } = typed(req.json_required()?)?;
+    let groups = rest.backend.0.groups();
+    let namespace = &namespace.name;
     let only = topic.as_deref().map(TopicName::parse).transpose()?;
     if let Some(other) = only.as_ref().filter(|it| it.namespace() != namespace) {
         return Err(RestError::invalid(format_args!("{other} is not in the group's namespace {namespace}")));
@@ -198,8 +200,8 @@ async fn reset(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestRe
             .map_err(unavailable)?
             .map_err(refused)?;
     }
-    let (skipped, repeated) =
-        (changes.iter().map(|it| it.skipped).sum(), changes.iter().map(|it| it.repeated).sum());
+    let skipped = changes.iter().map(|it| it.skipped).sum();
+    let repeated = changes.iter().map(|it| it.repeated).sum();
     Ok(Json(ResetResult { dry_run, members, skipped, repeated, partitions: changes }))
 }
 

@@ -42,7 +42,8 @@ struct ClusterHistory {
 
 /// Never returns.
 pub(crate) async fn record(history: &History, admin: &Admin, clients: &ConnectionLimiter) {
-    let (clock, had_traffic) = (admin.clock(), AtomicBool::new(false));
+    let clock = admin.clock();
+    let had_traffic = AtomicBool::new(false);
     history.start(clock.wall_ms());
     let read_counters = async {
         loop {
@@ -77,7 +78,8 @@ async fn of_cluster(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Clust
         return Ok(Json(local));
     }
     let answers = every_broker::ask(rest, "/admin/v2/history?local=true", TIMEOUT, async { local }).await?;
-    let (mut sums, mut all) = (BTreeMap::<u64, Sample>::new(), ClusterHistory::default());
+    let mut sums = BTreeMap::<u64, Sample>::new();
+    let mut all = ClusterHistory::default();
     // The newest sample would be too low while a broker has yet to take its own.
     let ends = answers.iter().filter_map(|(_, answer)| Some(answer.as_ref().ok()?.samples.last()?.time));
     let end = ends.clone().min().max(ends.max().map(|it| it.saturating_sub(INTERVAL_MS)));

@@ -136,8 +136,9 @@ impl TryFrom<IsolationData> for IsolationPolicy {
                 "unload_scope must be changed or all_matching; misplaced bundles always move",
             ));
         }
-        let (namespaces, primary, secondary) =
-            (data.namespaces, data.primary, data.secondary.unwrap_or_default());
+        let namespaces = data.namespaces;
+        let primary = data.primary;
+        let secondary = data.secondary.unwrap_or_default();
         if namespaces.is_empty()
             || primary.is_empty()
             || namespaces.len() + primary.len() + secondary.len() > PATTERNS_MAX
@@ -149,8 +150,8 @@ impl TryFrom<IsolationData> for IsolationPolicy {
         for pattern in namespaces.iter().chain(&primary).chain(&secondary) {
             whole_name_pattern(pattern).map_err(|error| invalid(&error.to_string()))?;
         }
-        let (min_available, usage_threshold) =
-            (number("min_limit", 10_000)?, number("usage_threshold", 100)?);
+        let min_available = number("min_limit", 10_000)?;
+        let usage_threshold = number("usage_threshold", 100)?;
         Ok(Self { namespaces, primary, secondary, min_available, usage_threshold })
     }
 }
@@ -190,13 +191,14 @@ async fn list_policies(
 }
 
 async fn get_policy(rest: &Rest, req: &Request, _: &OwnCluster) -> RestResult<Json<IsolationData>> {
-    let (name, policies) = (name(req)?, rest.namespaces.placement().get());
+    let name = name(req)?;
+    let policies = rest.namespaces.placement().get();
     Ok(Json(policies.isolation.get(&name).ok_or_else(|| missing("isolation policy", &name))?.into()))
 }
 
 async fn set_policy(rest: &Rest, req: &Request, _: &OwnCluster) -> RestResult {
-    let (name, policy) =
-        (name(req)?, IsolationPolicy::try_from(typed::<IsolationData>(req.json_required()?)?)?);
+    let name = name(req)?;
+    let policy = IsolationPolicy::try_from(typed::<IsolationData>(req.json_required()?)?)?;
     update(rest, |policies| {
         policies.isolation.insert(name.clone(), policy.clone());
         let too_many =
@@ -215,13 +217,14 @@ async fn delete_policy(rest: &Rest, req: &Request, _: &OwnCluster) -> RestResult
 }
 
 fn isolation_of(rest: &Rest, brokers: Vec<String>) -> Vec<BrokerIsolation> {
-    let (policies, rules) = (rest.namespaces.placement().get(), Rules::current(&rest.namespaces));
+    let policies = rest.namespaces.placement().get();
+    let rules = Rules::current(&rest.namespaces);
     let describe = |broker_name: String| {
         let (policy_name, primary) = rules.policy_of(&broker_name).unzip();
         let namespace_regex =
             policy_name.and_then(|name| policies.isolation.get(name)).map(|policy| policy.namespaces.clone());
-        let (policy_name, namespace_regex) =
-            (policy_name.map(str::to_owned), namespace_regex.unwrap_or_default());
+        let policy_name = policy_name.map(str::to_owned);
+        let namespace_regex = namespace_regex.unwrap_or_default();
         BrokerIsolation { broker_name, policy_name, primary: primary == Some(true), namespace_regex }
     };
     brokers.into_iter().map(describe).collect()
@@ -248,7 +251,8 @@ async fn get_domain(rest: &Rest, req: &Request, _: &OwnCluster) -> RestResult<Js
 }
 
 async fn set_domain(rest: &Rest, req: &Request, _: &OwnCluster) -> RestResult {
-    let (name, FailureDomain { brokers }) = (name(req)?, typed(req.json_required()?)?);
+    let name = name(req)?;
+    let FailureDomain { brokers } = typed(req.json_required()?)?;
     update(rest, |policies| {
         policies.failure_domains.remove(&name);
         for (other, members) in &policies.failure_domains {

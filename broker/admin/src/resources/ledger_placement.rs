@@ -31,8 +31,8 @@ const NAME_MAX: usize = 255;
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::SuperUser;
-    let (rack, affinity) =
-        ("/admin/v2/bookies/racks-info/{bookie}", namespace_path("/persistence/bookieAffinity"));
+    let rack = "/admin/v2/bookies/racks-info/{bookie}";
+    let affinity = namespace_path("/persistence/bookieAffinity");
     vec![
         Route::new(GET, "/admin/v2/bookies/racks-info", SuperUser, racks)
             .doc("Get the rack settings of all bookies, by group"),
@@ -97,7 +97,8 @@ async fn racks(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<JsonMap<Json
 
 /// The rack setting of the bookie that the path names. The setting outlives the bookie's removal.
 async fn stored_rack(rest: &Rest, req: &Request) -> RestResult<(BookieId, Rack)> {
-    let (name, mut view) = (bookie_name(req)?, view(rest).await?);
+    let name = bookie_name(req)?;
+    let mut view = view(rest).await?;
     let id = find(&view, &name).ok().map(|(id, _)| id.clone()).or_else(|| BookieId::new(&name));
     let stored = id.and_then(|id| view.settings.racks.remove_entry(&id));
     stored
@@ -109,7 +110,8 @@ async fn get_rack(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<RackInf
 }
 
 async fn set_rack(rest: &Rest, req: &Request, _: &()) -> RestResult {
-    let (admin, RackInfo { rack, hostname }) = (admin(rest)?, typed(req.json_required()?)?);
+    let admin = admin(rest)?;
+    let RackInfo { rack, hostname } = typed(req.json_required()?)?;
     let group = req.query(GROUP).unwrap_or_default().to_owned();
     if group.is_empty() || group.contains(|c: char| c == ',' || c.is_whitespace()) {
         return Err(RestError::precondition(
@@ -151,7 +153,8 @@ async fn get_affinity(
 }
 
 async fn set_affinity(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
-    let (admin, AffinityGroups { primary, secondary }) = (admin(rest)?, typed(req.json_required()?)?);
+    let admin = admin(rest)?;
+    let AffinityGroups { primary, secondary } = typed(req.json_required()?)?;
     let split = |text: Option<String>| -> Vec<String> {
         let text = text.unwrap_or_default();
         let mut groups: Vec<String> = text.split(',').map(|group| group.trim().to_owned()).collect();

@@ -83,7 +83,8 @@ impl From<Load> for Traffic {
 }
 
 async fn report(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<LoadReport>> {
-    let (report, this) = (rest.balancing.load(), rest.backend.this_broker());
+    let report = rest.balancing.load();
+    let this = rest.backend.this_broker();
     let total = report.total();
     let stats = |load: Load| BundleStats {
         traffic: load.into(),

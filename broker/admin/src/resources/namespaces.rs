@@ -29,7 +29,8 @@ const MODE: Query = Query::new(
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{Namespace, NamespacePolicy, SuperUser, TenantAdmin};
     use PolicyOperation::Read;
-    let (at, of_tenant) = (namespace_path, "/admin/v2/namespaces/{tenant}");
+    let at = namespace_path;
+    let of_tenant = "/admin/v2/namespaces/{tenant}";
     vec![
         Route::new(GET, of_tenant, TenantAdmin, list).doc("List the namespaces of a tenant"),
         Route::other_methods::<()>(of_tenant, Permission::Authenticated),

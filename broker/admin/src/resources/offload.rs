@@ -18,7 +18,8 @@ use geminga_common::names::TopicName;
 use geminga_proto::admin::{OffloadProgress, OperationState};
 
 pub(crate) fn routes() -> Vec<Route> {
-    let (path, permission) = (topic_path("/offload"), Permission::Topic(TopicOperation::Offload));
+    let path = topic_path("/offload");
+    let permission = Permission::Topic(TopicOperation::Offload);
     vec![
         Route::new(PUT, &path, permission, start)
             .body::<PositionBody>()

@@ -32,7 +32,8 @@ pub(super) fn check_object_store(
     }
     let tier = rest.backend.0.tier().ok_or_else(|| RestError::not_implemented(NO_STORE))?;
     let config = tier.config_of(tenant);
-    let (driver, (bucket, endpoint)) = (config.driver(), config.bucket());
+    let driver = config.driver();
+    let (bucket, endpoint) = config.bucket();
     let store = OffloadStore { driver, bucket, endpoint };
     let Value::Object(fields) = value else { return Ok(()) };
     match fields.iter().find(|(name, value)| !value.is_null() && !is_acceptable(&store, name, value)) {
@@ -103,7 +104,9 @@ pub(super) fn sync_offload_fields(policies: &mut Policies, changed: &str) {
             *offload_deletion_lag_ms = shared.managed_ledger_offload_deletion_lag_in_millis;
         }
         ("offload_policies", None) => {
-            (*offload_threshold, *offload_threshold_in_seconds, *offload_deletion_lag_ms) = (-1, -1, None);
+            *offload_threshold = -1;
+            *offload_threshold_in_seconds = -1;
+            *offload_deletion_lag_ms = None;
         }
         _ => {}
     }

@@ -113,7 +113,8 @@ pub(super) async fn broker_activity(admin: &Admin) -> Activity {
 }
 
 async fn this_broker(rest: &Rest) -> ClusterOverview {
-    let (admin, total) = (&rest.backend.0, broker_activity(&rest.backend.0).await);
+    let admin = &rest.backend.0;
+    let total = broker_activity(&rest.backend.0).await;
     rest.history.set_backlog(total.backlog_messages);
     let bucket = |(bound, count): &(f64, u64)| (bound.is_finite().then_some(*bound), *count);
     let broker = BrokerOverview {
@@ -176,7 +177,8 @@ fn add_partition(sum: &mut Activity, part: Activity) {
     let of_partition = |it: &Activity| it.connected_consumers.saturating_sub(it.mqtt_subscribers);
     let consumers = of_partition(sum).max(of_partition(&part));
     *sum += part;
-    (sum.subscriptions, sum.connected_consumers) = (subscriptions, consumers + sum.mqtt_subscribers);
+    sum.subscriptions = subscriptions;
+    sum.connected_consumers = consumers + sum.mqtt_subscribers;
 }
 
 async fn reported_here(rest: &Rest, range: &TopicRange<'_>) -> BTreeMap<String, Activity> {
@@ -190,7 +192,8 @@ async fn reported_here(rest: &Rest, range: &TopicRange<'_>) -> BTreeMap<String, 
     };
     loaded.retain(|topic| is_shown(topic.name()));
     unloaded.topics.retain(|topic| is_shown(&topic.name));
-    let (mut sums, mut estimated) = (BTreeMap::<_, Activity>::new(), Vec::new());
+    let mut sums = BTreeMap::<_, Activity>::new();
+    let mut estimated = Vec::new();
     let mut add = |name: &TopicName, part| {
         add_partition(sums.entry(listed_name(rest, name).to_string()).or_default(), part)
     };
@@ -230,8 +233,8 @@ async fn topic_list(
     req: &Request,
     KnownNamespace { name: namespace, .. }: &KnownNamespace,
 ) -> RestResult<Json<TopicPage>> {
-    let (search, offset) =
-        (req.query(SEARCH).unwrap_or(""), req.number_up_to(OFFSET, usize::MAX)?.unwrap_or(0));
+    let search = req.query(SEARCH).unwrap_or("");
+    let offset = req.number_up_to(OFFSET, usize::MAX)?.unwrap_or(0);
     let limit = req.number_up_to(LIMIT, TOPICS_MAX)?.unwrap_or(100);
     let stored = rest.namespaces.topics(namespace, DomainMode::All).await?;
     let plain = stored.iter().map(|topic| (listed_name(rest, topic), 0));

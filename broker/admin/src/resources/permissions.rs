@@ -108,7 +108,8 @@ async fn of_subscriptions(
 }
 
 async fn grant_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
-    let (role, actions) = (decoded_role(req)?, actions(req)?);
+    let role = decoded_role(req)?;
+    let actions = actions(req)?;
     let change = |policies: &mut Policies| {
         policies.auth_policies.namespace_auth.insert(role.clone(), actions.clone());
         Ok(())
@@ -158,7 +159,8 @@ async fn revoke(
 }
 
 async fn grant_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
-    let (subscription, roles) = (req.subscription()?, typed::<BTreeSet<String>>(req.json_required()?)?);
+    let subscription = req.subscription()?;
+    let roles = typed::<BTreeSet<String>>(req.json_required()?)?;
     // An empty list would open the subscription to every consumer, which is the opposite of a grant.
     if roles.is_empty() {
         return Err(RestError::precondition("the list of roles must not be empty"));
@@ -177,7 +179,8 @@ async fn grant_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName)
 }
 
 async fn revoke_on_subscription(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
-    let (subscription, role) = (req.subscription()?, decoded_role(req)?);
+    let subscription = req.subscription()?;
+    let role = decoded_role(req)?;
     remove_acls(rest, name, &role, ResourceType::Group, subscription.as_str()).await?;
     let change = |policies: &mut Policies| {
         let subscriptions = &mut policies.auth_policies.subscription_auth_roles;
@@ -222,7 +225,8 @@ async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Jso
 }
 
 async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
-    let (role, actions) = (decoded_role(req)?, actions(req)?);
+    let role = decoded_role(req)?;
+    let actions = actions(req)?;
     let change = |policies: &mut Policies| {
         let roles = policies.auth_policies.destination_auth.entry(topic.to_string()).or_default();
         roles.insert(role.clone(), actions.clone());

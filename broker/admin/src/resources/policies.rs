@@ -61,7 +61,8 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 fn namespace_routes(row: &Row) -> Vec<Route> {
-    let (name, path) = (row.path, namespace_path(&format!("/{{policy:{}}}", row.path)));
+    let name = row.path;
+    let path = namespace_path(&format!("/{{policy:{}}}", row.path));
     let read = Permission::NamespacePolicy(PolicyOperation::Read(name));
     let write = Permission::NamespacePolicy(PolicyOperation::Write(name));
     let mut set = Route::new(if row.put { PUT } else { POST }, &path, write, set_on_namespace)
@@ -81,7 +82,8 @@ fn namespace_routes(row: &Row) -> Vec<Route> {
 }
 
 fn topic_routes(row: &Row) -> Vec<Route> {
-    let (name, path) = (row.path, topic_path(&format!("/{{policy:{}}}", row.path)));
+    let name = row.path;
+    let path = topic_path(&format!("/{{policy:{}}}", row.path));
     let read = Permission::TopicPolicy(PolicyOperation::Read(name));
     let write = Permission::TopicPolicy(PolicyOperation::Write(name));
     let in_query = IN_QUERY.into_iter().find(|parameter| parameter.name == name);
@@ -426,7 +428,8 @@ fn other_cluster<'v>(rest: &Rest, by_cluster: &'v Value) -> Option<&'v String> {
 
 /// Validates the policies of a new namespace, and refuses any that is not enforced.
 pub(super) async fn check_all(rest: &Rest, tenant: &str, policies: &Policies) -> Result<(), RestError> {
-    let (given, empty) = (object(policies), object(&Policies::default()));
+    let given = object(policies);
+    let empty = object(&Policies::default());
     for (field, value) in given.iter().filter(|(field, value)| empty.get(*field) != Some(value)) {
         match NAMESPACE.iter().find(|row| row.field == field) {
             Some(row) => {

@@ -58,11 +58,9 @@ pub(super) fn check(rest: &Rest, rule: Check, value: &Value) -> Result<(), RestE
         Check::Offload => check_offload(rest, value),
         Check::Retention => check_retention(field("retentionTimeInMinutes")?, field("retentionSizeInMB")?),
         Check::Persistence => {
-            let (e, w, a) = (
-                field("bookkeeperEnsemble")?,
-                field("bookkeeperWriteQuorum")?,
-                field("bookkeeperAckQuorum")?,
-            );
+            let e = field("bookkeeperEnsemble")?;
+            let w = field("bookkeeperWriteQuorum")?;
+            let a = field("bookkeeperAckQuorum")?;
             let is_object = value["managedLedgerStorageClassName"] == StorageClass::Object.name();
             if (e >= w && w >= a && a > 0) || (is_object && [e, w, a] == [0; 3]) {
                 return Ok(());

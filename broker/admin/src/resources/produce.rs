@@ -98,7 +98,8 @@ async fn schema(rest: &Rest, topic: &TopicName, request: &ProduceRequest) -> Res
 }
 
 async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<ProduceResponse>> {
-    let (topic, gateway) = (target(rest, req, topic)?, rest.gateway(req));
+    let topic = target(rest, req, topic)?;
+    let gateway = rest.gateway(req);
     let mut request: ProduceRequest = req.body_as()?.unwrap_or_default();
     if !(1..=PENDING_MAX).contains(&request.messages.len()) {
         return Err(RestError::bad_request(format!("the request must have 1 to {PENDING_MAX} messages")));
@@ -110,11 +111,12 @@ async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Js
     let schema = schema(rest, &topic, &request).await?;
     let texts =
         request.messages.iter_mut().filter(|it| !it.null_value).map_while(|it| it.payload.take()).collect();
-    let (mut values, now_ms) =
-        (encode(&rest.schemas, &topic, schema.as_ref(), texts).await?.into_iter(), rest.clock.wall_ms());
+    let mut values = encode(&rest.schemas, &topic, schema.as_ref(), texts).await?.into_iter();
+    let now_ms = rest.clock.wall_ms();
     let first_has_id = request.messages[0].sequence_id.is_some();
     // Check all messages first, so that an invalid request changes nothing.
-    let (mut messages, mut contexts) = (Vec::new(), Vec::new());
+    let mut messages = Vec::new();
+    let mut contexts = Vec::new();
     for (index, mut message) in request.messages.into_iter().enumerate() {
         let invalid = |reason| RestError::bad_request(format!("message {index} is invalid: {reason}"));
 

@@ -17,8 +17,9 @@ const KEY: Query = Query::new("key", QueryKind::Text, "The property to remove.")
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{TenantAdmin, Topic};
     use TopicOperation::{DeleteMetadata, GetMetadata, UpdateMetadata};
-    let (all, one, topic) =
-        (namespace_path("/properties"), namespace_path("/property/{key}"), topic_path("/properties"));
+    let all = namespace_path("/properties");
+    let one = namespace_path("/property/{key}");
+    let topic = topic_path("/properties");
     vec![
         Route::new(GET, &all, TenantAdmin, get_all).doc("Get the properties of a namespace"),
         Route::new(PUT, &all, TenantAdmin, set_many)
@@ -62,7 +63,8 @@ async fn set_many(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResul
 }
 
 async fn set_one(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
-    let (key, value) = (decoded(req, "key")?, decoded(req, "value")?);
+    let key = decoded(req, "key")?;
+    let value = decoded(req, "value")?;
     change_namespace(rest, name, |map| drop(map.insert(key.clone(), value.clone()))).await
 }
 

@@ -30,8 +30,8 @@ const TO_EXCHANGE: Query = Query::flag("toExchange", "The destination is an exch
 const ID: Query = Query::new("id", QueryKind::Text, "The binding's id in the list of exchanges. Required.");
 
 pub(crate) fn routes() -> Vec<Route> {
-    let (queues, bindings) =
-        (|suffix| namespace_path("/amqpQueues") + suffix, namespace_path("/amqpBindings"));
+    let queues = |suffix| namespace_path("/amqpQueues") + suffix;
+    let bindings = namespace_path("/amqpBindings");
     let named = [
         Route::new(PUT, queues(""), TenantAdmin, declare_queue)
             .optional_body::<NewQueue>()
@@ -167,7 +167,8 @@ async fn bind(_: &Rest, req: &Request, Host(host): &Host) -> RestResult {
     let NewBinding { source, destination, to_exchange, routing_key, arguments } =
         typed(req.json_required()?)?;
     let mut body = ends(&source, &destination, to_exchange);
-    (body["routing_key"], body["arguments"]) = (routing_key.into(), arguments.into());
+    body["routing_key"] = routing_key.into();
+    body["arguments"] = arguments.into();
     Exchanges(host).bind(&body).await.map(|_| NoContent).map_err(failure)
 }
 
@@ -181,15 +182,15 @@ async fn purge(_: &Rest, req: &Request, Host(host): &Host) -> RestResult<Json<Pu
 }
 
 async fn peek(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<Vec<QueuedMessage>>> {
-    let (Host(mut host), limit) =
-        (Host::extract(rest, req).await?, req.number_up_to(LIMIT, PEEK_MAX)?.unwrap_or(20));
+    let Host(mut host) = Host::extract(rest, req).await?;
+    let limit = req.number_up_to(LIMIT, PEEK_MAX)?.unwrap_or(20);
     Backlog(&mut host).peek(required(req, NAME)?, limit).await.map(Json).map_err(failure)
 }
 
 async fn redrive(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<QueueRedrive>> {
     let QueueRedriveRequest { to, limit, dry_run } = req.body_as()?.unwrap_or_default();
-    let (Host(mut host), limit) =
-        (Host::extract(rest, req).await?, limit.unwrap_or(u64::MAX).min(REDRIVE_MAX));
+    let Host(mut host) = Host::extract(rest, req).await?;
+    let limit = limit.unwrap_or(u64::MAX).min(REDRIVE_MAX);
     Backlog(&mut host)
         .redrive(required(req, NAME)?, to.as_deref(), limit, dry_run)
         .await

@@ -56,7 +56,8 @@ async fn record(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> R
 
 /// The end of each partition.
 async fn ends(rest: &Rest, topic: &TopicName) -> RestResult<Vec<Cursor>> {
-    let (selection, start) = (&Selection::default(), Start::Latest);
+    let selection = &Selection::default();
+    let start = Start::Latest;
     let nothing = &PageRequest {
         start,
         since_ms: None,
@@ -108,8 +109,8 @@ async fn redrive(
     KnownTopic(topic): &KnownTopic,
 ) -> RestResult<Json<RedriveResult>> {
     require_persistent(topic)?;
-    let (request, subscription): (RedriveRequest, _) =
-        (req.body_as()?.unwrap_or_default(), req.subscription()?);
+    let request: RedriveRequest = req.body_as()?.unwrap_or_default();
+    let subscription = req.subscription()?;
     let limit = request.limit.map_or(MESSAGES_MAX, |limit| limit as usize);
     if !(1..=MESSAGES_MAX).contains(&limit) {
         return Err(RestError::bad_request(format!(

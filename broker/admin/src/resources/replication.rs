@@ -30,9 +30,11 @@ const TOPIC: Query =
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{NamespacePolicy, TenantAdmin, TopicPolicy};
     use PolicyOperation::{Read, Write};
-    let (namespace, allowed, topic) =
-        (namespace_path("/replication"), namespace_path("/allowedClusters"), topic_path("/replication"));
-    let (read, write) = (Read("replication"), Write("replication"));
+    let namespace = namespace_path("/replication");
+    let allowed = namespace_path("/allowedClusters");
+    let topic = topic_path("/replication");
+    let read = Read("replication");
+    let write = Write("replication");
     vec![
         Route::new(GET, &namespace, NamespacePolicy(read), of_namespace)
             .query(&[RELOAD, TOPIC])

@@ -15,8 +15,10 @@ use geminga_common::names::{TenantName, percent_decode};
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::SuperUser;
-    let (all, one) = ("/admin/v2/resourcegroups", "/admin/v2/resourcegroups/{group}");
-    let (member, join) = (namespace_path("/resourcegroup"), namespace_path("/resourcegroup/{group}"));
+    let all = "/admin/v2/resourcegroups";
+    let one = "/admin/v2/resourcegroups/{group}";
+    let member = namespace_path("/resourcegroup");
+    let join = namespace_path("/resourcegroup/{group}");
     let read = Permission::NamespacePolicy(PolicyOperation::Read("resourcegroup"));
     vec![
         Route::new(GET, all, SuperUser, list).doc("List resource groups"),

@@ -28,7 +28,8 @@ const FORCE: Query = Query::flag("force", "Also restart the version numbers at 0
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{Authenticated, TenantAdmin, Topic};
     let at = |suffix: &str| format!("/admin/v2/schemas/{{tenant}}/{{namespace}}/{{topic}}{suffix}");
-    let (read, write) = (Topic(TopicOperation::GetMetadata), Topic(TopicOperation::Produce));
+    let read = Topic(TopicOperation::GetMetadata);
+    let write = Topic(TopicOperation::Produce);
     vec![
         Route::new(GET, at("/schema"), read, latest).doc("Get the latest schema"),
         Route::new(GET, at("/schema/{version}"), read, by_version).doc("Get a schema by version"),
@@ -205,7 +206,8 @@ async fn compatibility(
     req: &Request,
     topic: &TopicName,
 ) -> RestResult<Json<CompatibilityResult, 202>> {
-    let (schema, strategy) = (posted_schema(rest, req)?, schema_compatibility(&rest.namespaces, topic));
+    let schema = posted_schema(rest, req)?;
+    let strategy = schema_compatibility(&rest.namespaces, topic);
     rest.schema_history(topic).join(Some(&schema)).await?;
     let reason = match rest.schemas.test(topic, &schema, strategy).await {
         Ok(()) => None,

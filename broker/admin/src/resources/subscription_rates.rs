@@ -35,11 +35,12 @@ async fn get(
     req: &Request,
     PolicyTopic(topic): &PolicyTopic,
 ) -> RestResult<Option<Json<Stored<DispatchRate>>>> {
-    let (name, record) = (req.subscription()?, rest.namespaces.topic_record(topic).unwrap_or_default());
+    let name = req.subscription()?;
+    let record = rest.namespaces.topic_record(topic).unwrap_or_default();
     let mut rate = record.policies.dispatch_rate_by_subscription.get(name.as_str()).copied();
     if req.flag(APPLIED) {
-        let (namespace, cluster) =
-            (policies_of(rest, topic.namespace())?, &rest.namespaces.defaults().cluster);
+        let namespace = policies_of(rest, topic.namespace())?;
+        let cluster = &rest.namespaces.defaults().cluster;
         rate = rate
             .or(record.policies.subscription_dispatch_rate)
             .or(namespace.subscription_dispatch_rate.get(cluster).copied())

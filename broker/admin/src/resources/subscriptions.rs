@@ -31,10 +31,10 @@ pub(crate) fn routes() -> Vec<Route> {
         Unsubscribe,
     };
     let at = |suffix: &str| topic_path(&format!("/subscription/{{subscription}}{suffix}"));
-    let (all, expire_all_path) =
-        (topic_path("/subscriptions"), topic_path("/all_subscription/expireMessages/{seconds}"));
-    let (replicated, unknown) =
-        (at("/replicatedSubscriptionStatus"), topic_path("/subscription|all_subscription/*"));
+    let all = topic_path("/subscriptions");
+    let expire_all_path = topic_path("/all_subscription/expireMessages/{seconds}");
+    let replicated = at("/replicatedSubscriptionStatus");
+    let unknown = topic_path("/subscription|all_subscription/*");
     vec![
         Route::new(GET, &all, Topic(GetSubscriptions), list).doc("List subscriptions"),
         Route::other_methods::<LiveTopic>(&all, Topic(Lookup)),
@@ -120,7 +120,8 @@ fn where_subscribed<'a, T: Send + 'static, F: Future<Output = Result<T, ApiError
     operation: impl Fn(FanOut<'a>, TopicName) -> F + Send + 'a,
 ) -> BoxFuture<'a, RestResult<Vec<T>>> {
     let answers = each_target(rest, topic, move |owners, target| {
-        let (may_be_unused, answer) = (is_partition(owners.rest, &target), operation(owners, target));
+        let may_be_unused = is_partition(owners.rest, &target);
+        let answer = operation(owners, target);
         async move {
             match answer.await {
                 Err(ApiError::SubscriptionNotFound { .. }) => Ok(None),
@@ -284,7 +285,8 @@ fn expiry_seconds(req: &Request) -> RestResult<u64> {
 }
 
 async fn expire(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
-    let (seconds, name) = (expiry_seconds(req)?, &subscription.name);
+    let seconds = expiry_seconds(req)?;
+    let name = &subscription.name;
     let idle = where_subscribed(rest, subscription, |owners, target| async move {
         Ok((!owners.expire_by_age(&target, name, seconds).await?).then(|| not_issued(&target, name)))
     });

@@ -17,7 +17,8 @@ use serde_json::{Map, Value};
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{SuperUser, TenantAdmin};
-    let (quota, used) = ("/admin/v2/tenants/{tenant}/quota", "/admin/v2/tenants/{tenant}/usage");
+    let quota = "/admin/v2/tenants/{tenant}/quota";
+    let used = "/admin/v2/tenants/{tenant}/usage";
     vec![
         Route::new(GET, quota, TenantAdmin, get).doc("Get the quota of a tenant"),
         Route::new(POST, quota, SuperUser, set).body::<TenantQuota>().doc("Replace the quota of a tenant"),

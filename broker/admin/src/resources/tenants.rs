@@ -15,7 +15,8 @@ const FORCE: Query = Query::flag("force", "Forced deletion is refused with 405."
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::SuperUser;
-    let (all, one) = ("/admin/v2/tenants", "/admin/v2/tenants/{tenant}");
+    let all = "/admin/v2/tenants";
+    let one = "/admin/v2/tenants/{tenant}";
     vec![
         Route::new(GET, all, SuperUser, list).doc("List tenants"),
         Route::other_methods::<()>(all, SuperUser),

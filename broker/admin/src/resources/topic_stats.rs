@@ -37,7 +37,8 @@ const OPTIONS: &[Query] =
     &[EXCLUDE_PUBLISHERS, EXCLUDE_CONSUMERS, BACKLOG_SIZE, EARLIEST_TIME, WITH_GROUPS, EXTENDED];
 
 pub(crate) fn routes() -> Vec<Route> {
-    let (at, permission) = (topic_path, Permission::Topic(TopicOperation::GetStats));
+    let at = topic_path;
+    let permission = Permission::Topic(TopicOperation::GetStats);
     vec![
         Route::new(GET, at("/stats"), permission, stats).query(OPTIONS).doc("Get the stats of a topic"),
         Route::new(GET, at("/internalStats"), permission, internal_stats)
@@ -191,7 +192,8 @@ async fn partitioned_stats(
     total.topic_creation_time_stamp =
         rest.namespaces.partitioned(topic).and_then(|it| it.created_ms).unwrap_or(0);
     let mut partitions = JsonMap::default();
-    let (answers, groups) = (answers.await?, group_load(rest, req, topic).await);
+    let answers = answers.await?;
+    let groups = group_load(rest, req, topic).await;
     for (mut stats, partition) in answers {
         if req.flag(EXTENDED) && stats.extended.is_none() {
             estimate_extended(&mut stats);

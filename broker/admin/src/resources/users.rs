@@ -22,10 +22,12 @@ const CLOCK_SKEW_MS: u64 = 24 * 3600 * 1000;
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{SuperUser, TenantAdmin};
-    let (all, one) = ("/admin/v2/tenants/{tenant}/users", "/admin/v2/tenants/{tenant}/users/{name}");
+    let all = "/admin/v2/tenants/{tenant}/users";
+    let one = "/admin/v2/tenants/{tenant}/users/{name}";
     let key = "/admin/v2/tenants/{tenant}/users/{name}/accessKeys/{id}";
     let rights = "/admin/v2/tenants/{tenant}/users/{name}/rights";
-    let (tokens, token) = ("/admin/v2/revokedTokens", "/admin/v2/revokedTokens/{id}");
+    let tokens = "/admin/v2/revokedTokens";
+    let token = "/admin/v2/revokedTokens/{id}";
     vec![
         Route::new(GET, all, TenantAdmin, list).doc("List the users of a tenant"),
         Route::other_methods::<()>(all, TenantAdmin),
@@ -247,7 +249,8 @@ async fn change_key(
         Some(text) => Some(rest.namespaces.secrets().protect(text).await.map_err(NamespaceError::from)?),
         None => None,
     };
-    let (logins, mut result) = (rest.namespaces.logins(), Ok(NoContent));
+    let logins = rest.namespaces.logins();
+    let mut result = Ok(NoContent);
     if secret.is_some()
         && logins
             .users(tenant)
@@ -305,7 +308,8 @@ async fn revoke(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<String>> 
 }
 
 async fn restore(rest: &Rest, req: &Request, _: &()) -> RestResult {
-    let (logins, id) = (rest.namespaces.logins(), req.param("id"));
+    let logins = rest.namespaces.logins();
+    let id = req.param("id");
     if !logins.is_revoked(|| id.to_owned()) {
         return Err(RestError::not_found("No token with this id is revoked"));
     }

@@ -155,7 +155,8 @@ pub(crate) async fn call(
     let head =
         axum::http::Request::builder().uri(&call.target).header(header::CONTENT_TYPE, &call.content_type);
     let head = head.extension(connection.clone()).body(()).map_err(|error| failed(&error))?;
-    let (mut req, method) = (Request::parse(head.into_parts().0)?, &call.method);
+    let mut req = Request::parse(head.into_parts().0)?;
+    let method = &call.method;
     let route = table::find(method, &req.segments).ok_or_else(RestError::unknown_path)?;
     let rest = dispatcher.authorize(session.clone(), route, &mut req)?;
     if let Some(broker) = broker {
@@ -208,8 +209,11 @@ pub(crate) async fn handle_forwarded(
     head: envelope::RequestHead,
     call: Incoming,
 ) -> Option<Bytes> {
-    let (dispatcher, caller, request) = (&*dispatcher, call.caller?, head.into_request(call.body)?);
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let dispatcher = &*dispatcher;
+    let caller = call.caller?;
+    let request = head.into_request(call.body)?;
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let (retry, response) = match dispatch_forwarded(dispatcher, caller, &method, request).await {
         Ok(response) => (Retry::Never, response),
         Err(error) if error.retry != Retry::Never => (error.retry, error.into_response()),

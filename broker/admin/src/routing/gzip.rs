@@ -23,7 +23,9 @@ pub(super) enum Preference {
 
 impl Preference {
     pub(super) fn of(headers: &HeaderMap) -> Self {
-        let (mut gzip, mut identity, mut others) = (None, None, None);
+        let mut gzip = None;
+        let mut identity = None;
+        let mut others = None;
         let lines = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
         for item in lines.flat_map(|line| line.split(',')) {
             let item = item.to_ascii_lowercase();

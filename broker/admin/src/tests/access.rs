@@ -76,8 +76,8 @@ fn state(server: &Server) -> impl PartialEq + use<> {
 
 #[test]
 fn the_table_has_exactly_one_row_for_each_route() {
-    let (rows, routes): (BTreeSet<_>, BTreeSet<_>) =
-        (table().into_keys().collect(), checked_routes().map(row_name).collect());
+    let rows: BTreeSet<_> = table().into_keys().collect();
+    let routes: BTreeSet<_> = checked_routes().map(row_name).collect();
     let describe = |route: &Route| format!("{} needs {}", row_name(route), route.permission);
     let missing: Vec<_> =
         checked_routes().filter(|route| !rows.contains(&row_name(route))).map(describe).collect();
@@ -87,7 +87,8 @@ fn the_table_has_exactly_one_row_for_each_route() {
 
 #[tokio::test]
 async fn every_route_allows_exactly_the_callers_in_the_table() {
-    let (mut server, table) = (secure_server().await, table());
+    let mut server = secure_server().await;
+    let table = table();
     let initial = state(&server);
     for (route, tenant) in checked_routes().flat_map(|route| [(route, "own"), (route, "other")]) {
         let level = table[&row_name(route)];
@@ -143,7 +144,8 @@ async fn encoded_and_relative_paths_do_not_reach_another_tenant() {
 #[tokio::test]
 async fn a_revocation_on_the_wrong_level_is_refused_and_lists_include_inherited_grants() {
     let server = server().await;
-    let (namespace, topic) = ("/namespaces/public/default/permissions", "/persistent/public/default/p");
+    let namespace = "/namespaces/public/default/permissions";
+    let topic = "/persistent/public/default/p";
     let at = |suffix: &str| format!("{topic}{suffix}");
     server
         .table(&[

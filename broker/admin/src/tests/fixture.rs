@@ -40,7 +40,8 @@ pub(super) fn stopped_clock(deps: &mut Deps) {
 
 /// Adds an in-memory object store, whose driver is `aws-s3`.
 pub(super) fn object_store(deps: &mut Deps) {
-    let (blobs, clock) = (Arc::new(SimBlobs::new(Faults::default())), deps.clock.clone());
+    let blobs = Arc::new(SimBlobs::new(Faults::default()));
+    let clock = deps.clock.clone();
     deps.tier = Some(Tier::over(blobs, Default::default(), "standalone", clock, Rng::seeded(1), &deps.tasks));
 }
 

@@ -61,7 +61,8 @@ impl Broker {
     }
 
     async fn post(&self, path: &str, body: Value) -> (u16, Value) {
-        let (path, body) = (format!("/topics/{path}"), body.to_string());
+        let path = format!("/topics/{path}");
+        let body = body.to_string();
         let (status, _, body) = self.http.ask("POST", &path, "application/json", &body).await;
         (status, serde_json::from_str(&body).unwrap())
     }
@@ -259,7 +260,8 @@ async fn invalid_options_and_messages_are_refused() {
         assert_eq!(broker.open(&format!("consumer/{T}/s")).await.ask(command).await, code);
     }
 
-    let (mut entry, num_messages_in_batch) = (BytesMut::new(), Some(9));
+    let mut entry = BytesMut::new();
+    let num_messages_in_batch = Some(9);
     encode_payload(&MessageMetadata { num_messages_in_batch, ..Default::default() }, b"no batch", &mut entry);
     broker.core.publish(&topic("t"), vec![entry.freeze()]).await;
     for _the_entry_stays_unacknowledged in 0..2 {
@@ -333,7 +335,8 @@ async fn a_repeated_request_is_dropped_whole_on_a_partitioned_topic_even_if_its_
         let messages: Vec<_> = ids.iter().map(|id| json!({ "payload": "v", "sequenceId": id })).collect();
         json!({ "producerName": "p", "messages": messages })
     };
-    let (first, next) = ([Some(0), Some(1), Some(2)], [Some(3)]);
+    let first = [Some(0), Some(1), Some(2)];
+    let next = [Some(3)];
     for (ids, is_duplicate) in [(&first[..], false), (&first, true), (&first, true), (&next, false)] {
         let (_, body) = broker.post(T, request(ids)).await;
         for nth in 0..ids.len() {

@@ -8,7 +8,8 @@ async fn a_dispatch_rate_is_inherited_from_the_nearest_level() {
     let s = server().await;
     let rate = |n: u32| format!(r#"{{"dispatchThrottlingRateInMsg":{n}}}"#);
     let namespace = "/namespaces/public/default/subscriptionDispatchRate";
-    let (topic, one) = (format!("{T}/t/subscriptionDispatchRate"), format!("{T}/t/s/dispatchRate"));
+    let topic = format!("{T}/t/subscriptionDispatchRate");
+    let one = format!("{T}/t/s/dispatchRate");
     let applied = format!("{one}?applied=true");
     s.table(&[
         ("POST", &one, &rate(3), 404, "not found"),
@@ -38,7 +39,8 @@ async fn a_dispatch_rate_is_inherited_from_the_nearest_level() {
 #[tokio::test]
 async fn a_resource_group_is_merged_on_update_and_kept_while_in_use() {
     let s = server().await;
-    let (group, member) = ("/resourcegroups/g", "/namespaces/public/default/resourcegroup");
+    let group = "/resourcegroups/g";
+    let member = "/namespaces/public/default/resourcegroup";
     let merged =
         r#"={"publishRateInMsgs":5,"publishRateInBytes":-1,"dispatchRateInMsgs":7,"dispatchRateInBytes":-1}"#;
     s.table(&[
@@ -66,7 +68,9 @@ async fn a_resource_group_is_merged_on_update_and_kept_while_in_use() {
 #[tokio::test]
 async fn a_tenant_quota_is_validated_replaced_and_deleted_with_its_tenant() {
     let s = server().await;
-    let (tenant, quota, info) = ("/tenants/a", "/tenants/a/quota", r#"{"allowedClusters":["standalone"]}"#);
+    let tenant = "/tenants/a";
+    let quota = "/tenants/a/quota";
+    let info = r#"{"allowedClusters":["standalone"]}"#;
     s.table(&[
         ("POST", quota, "{}", 404, "Tenant does not exist"),
         ("GET", "/tenants/a/usage", "", 404, "Tenant does not exist"),

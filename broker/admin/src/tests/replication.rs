@@ -31,7 +31,9 @@ async fn a_cluster_record_is_validated() {
 
 #[tokio::test]
 async fn only_allowed_clusters_are_used_and_used_ones_stay_allowed() {
-    let (own, both, topic) = (r#"["standalone"]"#, r#"["standalone","west"]"#, format!("{T}/t/replication"));
+    let own = r#"["standalone"]"#;
+    let both = r#"["standalone","west"]"#;
+    let topic = format!("{T}/t/replication");
     let tenant = |clusters| format!(r#"{{"allowedClusters":{clusters}}}"#);
     let at = |policy| format!("/namespaces/public/default/{policy}");
     let s = server().await;

@@ -142,7 +142,8 @@ fn openapi_is_consistent() {
 #[test]
 fn openapi_describes_bodies_and_permissions_and_omits_missing_features() {
     let document = openapi::document(&ROUTES, "1");
-    let (paths, schemas) = (&document["paths"], &document["components"]["schemas"]);
+    let paths = &document["paths"];
+    let schemas = &document["components"]["schemas"];
     let topic =
         |suffix: &str| &paths[format!("/admin/v2/persistent/{{tenant}}/{{namespace}}/{{topic}}/{suffix}")];
     let set = &topic("retention")["post"];

@@ -16,7 +16,8 @@ fn at(path: &str) -> String {
 #[tokio::test]
 async fn schemas_answer_as_pulsar_does() {
     let s = server_with(stopped_clock).await;
-    let (first, required) = (&upload(json!([])), &upload(json!([{ "name": "n", "type": "int" }])));
+    let first = &upload(json!([]));
+    let required = &upload(json!([{ "name": "n", "type": "int" }]));
     let optional = &upload(json!([{ "name": "n", "type": "int", "default": 0 }]));
     let kv = r#"{"type":"KEY_VALUE","schema":"{\"key\":{\"z\":1,\"a\":2},\"value\":\"\"}","properties":{}}"#;
     s.table(&[

@@ -25,10 +25,10 @@ struct Issuer {
 impl Issuer {
     async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (url, state) =
-            (format!("http://{}/realm", listener.local_addr().unwrap()), Arc::<Mutex<State>>::default());
-        let (discovery, shared) =
-            (json!({ "issuer": url, "jwks_uri": format!("{url}/keys") }), state.clone());
+        let url = format!("http://{}/realm", listener.local_addr().unwrap());
+        let state = Arc::<Mutex<State>>::default();
+        let discovery = json!({ "issuer": url, "jwks_uri": format!("{url}/keys") });
+        let shared = state.clone();
         let keys = async move || {
             let mut state = shared.lock();
             state.fetches += 1;
@@ -69,10 +69,14 @@ fn sign(claims: &Value, (id, key, algorithm): (&str, &EncodingKey, Algorithm)) -
 
 #[tokio::test]
 async fn keys_are_discovered_cached_and_rotated() {
-    let (fixture, issuer, old, new) = (Fixture::new(), Issuer::start().await, p256().1, p256().1);
-    let (old, new) = (("old", &old, Algorithm::ES256), ("new", &new, Algorithm::ES256));
-    let (methods, [old_token, new_token]) =
-        (fixture.load(issuer.config()), [old, new].map(|key| sign(&issuer.claims(), key)));
+    let fixture = Fixture::new();
+    let issuer = Issuer::start().await;
+    let old = p256().1;
+    let new = p256().1;
+    let old = ("old", &old, Algorithm::ES256);
+    let new = ("new", &new, Algorithm::ES256);
+    let methods = fixture.load(issuer.config());
+    let [old_token, new_token] = [old, new].map(|key| sign(&issuer.claims(), key));
     let accepts = async |token: &str| role_of_token(&methods, token).await.is_ok();
     issuer.publish(&[old]);
     assert!(accepts(&old_token).await && accepts(&old_token).await && !accepts(&new_token).await);
@@ -91,8 +95,11 @@ async fn keys_are_discovered_cached_and_rotated() {
 
 #[tokio::test]
 async fn an_outage_of_the_issuer_is_retryable_and_known_keys_keep_working() {
-    let (fixture, issuer, key) = (Fixture::new(), Issuer::start().await, p256().1);
-    let (methods, key) = (fixture.load(issuer.config()), ("key", &key, Algorithm::ES256));
+    let fixture = Fixture::new();
+    let issuer = Issuer::start().await;
+    let key = p256().1;
+    let methods = fixture.load(issuer.config());
+    let key = ("key", &key, Algorithm::ES256);
     let token = sign(&issuer.claims(), key);
     assert!(matches!(role_of_token(&methods, &token).await, Err(AuthError::Unavailable(_))));
     issuer.publish(&[key]);
@@ -105,10 +112,13 @@ async fn an_outage_of_the_issuer_is_retryable_and_known_keys_keep_working() {
 
 #[tokio::test]
 async fn other_issuers_audiences_and_symmetric_keys_are_refused() {
-    let (fixture, issuer, other, key) =
-        (Fixture::new(), Issuer::start().await, Issuer::start().await, p256().1);
+    let fixture = Fixture::new();
+    let issuer = Issuer::start().await;
+    let other = Issuer::start().await;
+    let key = p256().1;
     let secret = EncodingKey::from_secret(&[7; 32]).unwrap();
-    let (key, secret) = (("key", &key, Algorithm::ES256), ("secret", &secret, Algorithm::HS256));
+    let key = ("key", &key, Algorithm::ES256);
+    let secret = ("secret", &secret, Algorithm::HS256);
     issuer.publish(&[key, secret]);
     other.publish(&[key]);
     let methods = fixture.load(issuer.config());

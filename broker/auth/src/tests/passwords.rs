@@ -13,7 +13,8 @@ fn with_file(fixture: &Fixture, contents: &str) -> Result<Arc<dyn Authenticator>
 
 #[tokio::test]
 async fn a_wrong_password_and_an_unknown_user_get_the_same_error() {
-    let (fixture, bcrypt) = (Fixture::new(), bcrypt::hash("secret", 4).unwrap());
+    let fixture = Fixture::new();
+    let bcrypt = bcrypt::hash("secret", 4).unwrap();
     let methods =
         with_file(&fixture, &format!("\u{feff}# users\r\nalice:{bcrypt}\r\n\r\nbob:{APACHE_MD5}")).unwrap();
     let login = async |text: &str| role(&methods, Credentials::Password(text.into())).await;

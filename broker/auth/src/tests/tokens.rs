@@ -36,11 +36,14 @@ fn with_secret(fixture: &Fixture) -> Config {
 
 #[tokio::test]
 async fn each_key_accepts_only_its_own_algorithms() {
-    let (fixture, alice) = (Fixture::new(), r#"{"sub":"alice"}"#);
-    let (rsa, (ec, ec_key)) = (RsaKeyPair::generate(KeySize::Rsa2048).unwrap(), p256());
+    let fixture = Fixture::new();
+    let alice = r#"{"sub":"alice"}"#;
+    let rsa = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
+    let (ec, ec_key) = p256();
     let rsa_key =
         EncodingKey::from_rsa_pem(pem("PRIVATE KEY", rsa.as_der().unwrap().as_ref()).as_bytes()).unwrap();
-    let (rsa_public, ec_public) = (rsa.public_key().as_der().unwrap(), ec.public_key().as_der().unwrap());
+    let rsa_public = rsa.public_key().as_der().unwrap();
+    let ec_public = ec.public_key().as_der().unwrap();
     let load = |contents: &[u8]| {
         let path = fixture.file(&format!("public{}", contents.len()), contents);
         fixture.load(Config { token_public_key_file: path, ..Config::default() })
@@ -65,8 +68,10 @@ async fn each_key_accepts_only_its_own_algorithms() {
 
 #[tokio::test]
 async fn forged_and_malformed_tokens_are_refused() {
-    let (fixture, alice) = (Fixture::new(), r#"{"sub":"alice"}"#);
-    let (methods, key) = (fixture.load(with_secret(&fixture)), EncodingKey::from_secret(&SECRET).unwrap());
+    let fixture = Fixture::new();
+    let alice = r#"{"sub":"alice"}"#;
+    let methods = fixture.load(with_secret(&fixture));
+    let key = EncodingKey::from_secret(&SECRET).unwrap();
     assert_eq!(role_of_token(&methods, &format!("{}\n", hs256(alice))).await.unwrap(), "alice");
     let without_signature = |token: String| format!("{}.", token.rsplit_once('.').unwrap().0);
     let with_header = |header: &str| sign_text(header, alice, &key, Algorithm::HS256);
@@ -107,7 +112,8 @@ async fn forged_and_malformed_tokens_are_refused() {
 #[tokio::test]
 async fn audience_expiry_and_role_claim_can_be_required() {
     let fixture = Fixture::new();
-    let (token_role_claim, token_audience) = ("team".to_owned(), "geminga".to_owned());
+    let token_role_claim = "team".to_owned();
+    let token_audience = "geminga".to_owned();
     let methods = fixture.load(Config {
         token_role_claim,
         token_audience,

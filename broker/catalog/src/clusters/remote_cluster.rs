@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn parsed_addresses_parse_to_themselves() {
-        let (mut rng, parts) = (Rng::seeded(1), ["a", "7", ":", ",", "[", "]", "/", "@", "é", "+", "."]);
+        let mut rng = Rng::seeded(1);
+        let parts = ["a", "7", ":", ",", "[", "]", "/", "@", "é", "+", "."];
         for length in (0..9).cycle().take(20_000) {
             let text: String = (0..length).map(|_| parts[rng.next_u64() as usize % parts.len()]).collect();
             if let Some(parsed) = addresses(&format!("p://{text}"), "p", 1) {

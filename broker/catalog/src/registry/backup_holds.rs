@@ -61,7 +61,8 @@ impl BackupHolds<'_> {
         copied: String,
         now_ms: u64,
     ) -> Result<(), NamespaceError> {
-        let (key, holds) = (self.0.keys().backup_hold(Some(id)), &self.0.caches().holds);
+        let key = self.0.keys().backup_hold(Some(id));
+        let holds = &self.0.caches().holds;
         let value = encode(&Hold { scope, copied, until_ms: now_ms + LIFETIME_MS });
         let is_expired = |other: &str, hold: &Hold| other != key && hold.until_ms + LIFETIME_MS < now_ms;
         let mut ops =

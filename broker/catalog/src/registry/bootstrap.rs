@@ -17,8 +17,12 @@ pub(super) fn builtin_namespaces() -> [NamespaceName; 2] {
 
 /// Creates the missing built-in records in one transaction.
 pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), NamespaceError> {
-    let (store, keys, caches) = (namespaces.store(), namespaces.keys(), namespaces.caches());
-    let (mut txn, mut written, incarnations) = (Txn::default(), Vec::new(), namespaces.incarnations());
+    let store = namespaces.store();
+    let keys = namespaces.keys();
+    let caches = namespaces.caches();
+    let mut txn = Txn::default();
+    let mut written = Vec::new();
+    let incarnations = namespaces.incarnations();
     let tenant = Tenant {
         allowed_clusters: [namespaces.defaults().cluster.clone()].into(),
         has_default_quota: namespaces.has_level(Level::TENANT_ISOLATION).await?,

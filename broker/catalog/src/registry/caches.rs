@@ -133,10 +133,13 @@ impl Caches {
         self.report(&self.groups, keys, |_, _| Some(Scope::Cluster));
         self.report(&self.settings, keys, |_, _| Some(Scope::Cluster));
         self.report(&self.clusters, keys, |_, _| Some(Scope::Cluster));
-        let (keys, groups, zones) = (keys.clone(), self.anti_affinity.clone(), self.preferred_zones.clone());
+        let keys = keys.clone();
+        let groups = self.anti_affinity.clone();
+        let zones = self.preferred_zones.clone();
         self.namespaces.observe(move |key, _, new| {
             let Some(name) = keys.namespace_of_key(key) else { return };
-            let (zone, zones) = (new.and_then(|it| it.preferred_zone.as_ref()), &mut *zones.lock());
+            let zone = new.and_then(|it| it.preferred_zone.as_ref());
+            let zones = &mut *zones.lock();
             match zone {
                 _ if zone == zones.get(&name) => {}
                 Some(zone) => _ = Arc::make_mut(zones).insert(name.clone(), zone.clone()),
@@ -161,16 +164,20 @@ impl Caches {
     }
 
     fn observe_deletions(&self, cluster_keys: &Keys) {
-        let (keys, deleted) = (cluster_keys.clone(), self.deleted.clone());
+        let keys = cluster_keys.clone();
+        let deleted = self.deleted.clone();
         self.tombstones.observe(move |key, _, new| {
             new.and_then(|()| Deleted::of_key(&keys, key)).inspect(|it| deleted.send(it));
         });
-        let (keys, deleted) = (cluster_keys.clone(), self.deleted_tenants.clone());
+        let keys = cluster_keys.clone();
+        let deleted = self.deleted_tenants.clone();
         self.tenants.observe(move |key, _, new| {
             keys.tenant_of_key(key).filter(|_| new.is_none()).inspect(|it| deleted.send(it));
         });
-        let (keys, deleted) = (cluster_keys.clone(), self.deleted.clone());
-        let (lifetimes, deletions) = (self.lifetimes.clone(), self.namespace_deletions.clone());
+        let keys = cluster_keys.clone();
+        let deleted = self.deleted.clone();
+        let lifetimes = self.lifetimes.clone();
+        let deletions = self.namespace_deletions.clone();
         self.namespaces.observe(move |key, old, new| {
             // The cache can skip a deletion, and go from one incarnation straight to the next.
             let has_changed = old.map(|it| it.incarnation) != new.map(|it| it.incarnation);
@@ -193,7 +200,9 @@ impl Caches {
         keys: &Keys,
         scope_of: fn(&Keys, &str) -> Option<Scope>,
     ) {
-        let (keys, scopes, changes) = (keys.clone(), self.scopes.clone(), self.changes.clone());
+        let keys = keys.clone();
+        let scopes = self.scopes.clone();
+        let changes = self.changes.clone();
         cache.observe(move |key, _, _| {
             // A topic that is woken for this scope reloads its policies only if the count has risen.
             changes.send_modify(|count| *count += 1);

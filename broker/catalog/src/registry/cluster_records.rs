@@ -82,7 +82,9 @@ impl<'a> ClusterRecords<'a> {
         namespace: &NamespaceName,
         topic: Option<&TopicName>,
     ) -> Result<(), MetaError> {
-        let (store, keys, caches) = (self.0.store(), self.0.keys(), self.0.caches());
+        let store = self.0.store();
+        let keys = self.0.keys();
+        let caches = self.0.caches();
         if caches.namespaces.refresh(store, &keys.namespace(namespace)).await? {
             caches.notify();
         }
@@ -100,7 +102,8 @@ impl<'a> ClusterRecords<'a> {
         &self,
         change: impl Fn(&mut RemoteClusters) -> bool + Send + Sync,
     ) -> Result<bool, NamespaceError> {
-        let (key, mut is_changed) = (Self::key(self.0.keys()), false);
+        let key = Self::key(self.0.keys());
+        let mut is_changed = false;
         let applied = cas::update(self.0.store(), &key, &mut |found| {
             let stored = found.as_ref().map(|found| decode(&found.value)).transpose()?;
             let mut clusters: RemoteClusters = stored.unwrap_or_default();

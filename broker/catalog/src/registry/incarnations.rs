@@ -59,7 +59,8 @@ impl<'a> Incarnations<'a> {
     /// Returns the names that have tombstones now, and later each one that is deleted.
     #[must_use]
     pub fn deleted(self) -> Arc<Changes<Deleted>> {
-        let (changes, caches) = (Arc::<Changes<_>>::default(), self.0.caches());
+        let changes = Arc::<Changes<_>>::default();
+        let caches = self.0.caches();
         caches.deleted.forward(&changes, |it| Some(it.clone()));
         changes.extend(caches.tombstones.collect_under("", |key, _| Deleted::of_key(self.0.keys(), key)));
         changes
@@ -67,7 +68,8 @@ impl<'a> Incarnations<'a> {
 
     /// The namespaces, existing or not, that have cursor logs, topic policies or schemas. It lists all of their keys.
     pub async fn with_state(self) -> Result<BTreeSet<NamespaceName>, MetaError> {
-        let (keys, mut found) = (self.0.keys(), BTreeSet::new());
+        let keys = self.0.keys();
+        let mut found = BTreeSet::new();
         for prefix in
             [keys.all_cursor_logs_prefix(), keys.all_topic_settings_prefix(), keys.all_schemas_prefix()]
         {
@@ -144,7 +146,8 @@ impl<'a> Incarnations<'a> {
 
     /// Whether a namespace has any key that a sweep would delete.
     pub(super) async fn has_state(self, name: &NamespaceName, are_stored: bool) -> Result<bool, MetaError> {
-        let (store, keys) = (self.0.store(), self.0.keys());
+        let store = self.0.store();
+        let keys = self.0.keys();
         let bundles = if are_stored { keys.bundles_prefix(name) } else { keys.owners_prefix(name) };
         let prefixes = [
             bundles,
@@ -168,7 +171,8 @@ impl<'a> Incarnations<'a> {
 
     /// Gives later namespaces at least this incarnation.
     pub async fn raise(self, to: u64) -> Result<(), MetaError> {
-        let (key, value) = (self.0.keys().incarnation(), to.to_be_bytes().to_vec());
+        let key = self.0.keys().incarnation();
+        let value = to.to_be_bytes().to_vec();
         let compares = vec![Compare::ValueBelow(key.clone(), value.clone().into())];
         self.0.store().txn(Txn { compares, ops: vec![Op::put(key, value)] }).await.map(drop)
     }

@@ -190,7 +190,8 @@ impl LoginRecords<'_> {
 
     /// The users of a tenant, including those that another broker has just changed.
     pub async fn users(self, tenant: &TenantName) -> Result<BTreeMap<String, Arc<User>>, NamespaceError> {
-        let (cache, prefix) = (&self.0.caches().users, self.0.keys().user(tenant, ""));
+        let cache = &self.0.caches().users;
+        let prefix = self.0.keys().user(tenant, "");
         cache.reload(self.0.store(), &prefix).await?;
         let named = |key: &str, user: &Arc<User>| Some((percent_decode(&key[prefix.len()..])?, user.clone()));
         Ok(cache.collect_under(&prefix, named).into_iter().collect())
@@ -281,7 +282,8 @@ impl LoginRecords<'_> {
         tenant: &TenantName,
         guard: &[Compare],
     ) -> Result<bool, NamespaceError> {
-        let (store, prefix) = (self.0.store(), self.0.keys().user(tenant, ""));
+        let store = self.0.store();
+        let prefix = self.0.keys().user(tenant, "");
         loop {
             let users = store.list_keys(&prefix, None, TXN_OPS_MAX).await?;
             if users.is_empty() {
@@ -338,7 +340,8 @@ impl LoginRecords<'_> {
     }
 
     async fn write_token(self, id: &str, token: Option<&RevokedToken>) -> Result<(), NamespaceError> {
-        let (key, value) = (self.0.keys().revoked_token(id), token.map(encode));
+        let key = self.0.keys().revoked_token(id);
+        let value = token.map(encode);
         let applied = cas::update(self.0.store(), &key, &mut |_| {
             let write = value.clone().map_or_else(|| Op::delete(&key), |value| Op::put(&key, value));
             Ok(Step::Write(Txn { compares: Vec::new(), ops: vec![write] }, value.clone()))

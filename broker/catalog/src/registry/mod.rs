@@ -364,7 +364,8 @@ impl Namespaces {
             let quorum = policy?.quorum()?;
             Some((path.split('/').take(2).collect::<Vec<_>>().join("/"), quorum))
         };
-        let (caches, prefix) = (self.caches(), self.keys().all_namespaces_prefix());
+        let caches = self.caches();
+        let prefix = self.keys().all_namespaces_prefix();
         let mut all = caches
             .namespaces
             .collect_under(&prefix, |key, it| entry(&key[prefix.len()..], it.persistence.as_ref()));
@@ -414,7 +415,8 @@ impl Namespaces {
         name: &NamespaceName,
         policies: &Policies,
     ) -> Result<(), NamespaceError> {
-        let (key, tenant_key) = (self.keys().namespace(name), self.keys().tenant(name.tenant()));
+        let key = self.keys().namespace(name);
+        let tenant_key = self.keys().tenant(name.tenant());
         let _only_creation =
             self.inner.record_locks.lock(&self.keys().namespaces_prefix(name.tenant())).await;
         for _ in 0..ATTEMPTS {

@@ -31,7 +31,8 @@ impl NonPersistentRecords<'_> {
     /// Checks that a topic exists, or creates it if `create` is set. Like a persistent partition that was
     /// never used, a partition is found only with `create`.
     pub async fn find_or_create(&self, topic: &TopicName, create: bool) -> Result<(), NamespaceError> {
-        let (namespaces, is_partition) = (self.0, topic.partition_index().is_some());
+        let namespaces = self.0;
+        let is_partition = topic.partition_index().is_some();
         if !is_partition && namespaces.topic_stored(topic).await? {
             return Ok(());
         }
@@ -42,8 +43,8 @@ impl NonPersistentRecords<'_> {
             return namespaces.topic_creation_guard(topic).await.map(drop);
         }
         let _limit_guard = namespaces.reserve_topics(topic, 1).await?;
-        let (key, value) =
-            (namespaces.keys().non_persistent(topic), encode(&NonPersistentTopic { keep: false }));
+        let key = namespaces.keys().non_persistent(topic);
+        let value = encode(&NonPersistentTopic { keep: false });
         for _ in 0..ATTEMPTS {
             let mut compares = namespaces.topic_creation_guard(topic).await?;
             compares.push(Compare::Absent(key.clone()));
@@ -58,11 +59,12 @@ impl NonPersistentRecords<'_> {
 
     /// Makes a topic exist until it is deleted, even if it is not used.
     pub async fn keep(&self, topic: &TopicName) -> Result<(), NamespaceError> {
-        let (key, value) = (self.0.keys().non_persistent(topic), encode(&NonPersistentTopic { keep: true }));
+        let key = self.0.keys().non_persistent(topic);
+        let value = encode(&NonPersistentTopic { keep: true });
         let mut change = |found: Option<Record>| {
             found.ok_or_else(|| ResolveError::NotFound(topic.clone()))?;
-            let (compares, ops) =
-                (vec![Compare::Exists(key.clone())], vec![Op::put(key.clone(), value.clone())]);
+            let compares = vec![Compare::Exists(key.clone())];
+            let ops = vec![Op::put(key.clone(), value.clone())];
             Ok(Step::Write(Txn { compares, ops }, Some(value.clone())))
         };
         cas::update(self.0.store(), &key, &mut change).await.map(drop)
@@ -76,7 +78,8 @@ impl NonPersistentRecords<'_> {
         force: bool,
         guard: &[Compare],
     ) -> Result<bool, NamespaceError> {
-        let (key, mut is_gone) = (self.0.keys().non_persistent(topic), true);
+        let key = self.0.keys().non_persistent(topic);
+        let mut is_gone = true;
         let mut change = |found: Option<Record>| {
             is_gone = found.as_ref().is_none_or(|found| force || self.is_temporary(topic, found));
             let Some(found) = found.filter(|_| is_gone) else { return Ok(Step::Unchanged) };

@@ -90,7 +90,8 @@ impl PlacementRecords<'_> {
         &self,
         change: impl Fn(&mut PlacementPolicies) -> Result<(), E> + Send + Sync,
     ) -> Result<Result<(), E>, NamespaceError> {
-        let (key, mut outcome) = (Self::key(self.0.keys()), Ok(()));
+        let key = Self::key(self.0.keys());
+        let mut outcome = Ok(());
         let applied = cas::update(self.0.store(), &key, &mut |found| {
             let stored = found.as_ref().map(|found| decode(&found.value)).transpose()?;
             let mut policies: PlacementPolicies = stored.unwrap_or_default();

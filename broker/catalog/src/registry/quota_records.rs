@@ -143,8 +143,10 @@ impl QuotaRecords<'_> {
     /// # Errors
     /// The tenant does not exist, or a metadata error.
     pub async fn set_for_tenant(self, tenant: &TenantName, quota: TenantQuota) -> Result<(), NamespaceError> {
-        let (store, keys) = (self.0.store(), self.0.keys());
-        let (key, tenant_key) = (keys.tenant_quota(tenant), keys.tenant(tenant));
+        let store = self.0.store();
+        let keys = self.0.keys();
+        let key = keys.tenant_quota(tenant);
+        let tenant_key = keys.tenant(tenant);
         let value = (quota != TenantQuota::default()).then(|| encode(&quota));
         let op = value.clone().map_or_else(|| Op::delete(key.clone()), |value| Op::put(key.clone(), value));
         for _ in 0..ATTEMPTS {
@@ -208,7 +210,8 @@ impl QuotaRecords<'_> {
     /// # Errors
     /// The group does not exist or is in use, or a metadata error.
     pub async fn delete_group(self, name: &str) -> Result<(), NamespaceError> {
-        let (store, keys) = (self.0.store(), self.0.keys());
+        let store = self.0.store();
+        let keys = self.0.keys();
         let key = keys.resource_group(name);
         for _ in 0..ATTEMPTS {
             let found = store.get(&key).await?.ok_or(NamespaceError::ResourceGroupNotFound)?;
@@ -233,8 +236,10 @@ impl QuotaRecords<'_> {
     /// # Errors
     /// The namespace or the group does not exist, or a metadata error.
     pub async fn attach(self, namespace: &NamespaceName, group: &str) -> Result<(), NamespaceError> {
-        let (store, keys) = (self.0.store(), self.0.keys());
-        let (key, group_key) = (keys.namespace(namespace), keys.resource_group(group));
+        let store = self.0.store();
+        let keys = self.0.keys();
+        let key = keys.namespace(namespace);
+        let group_key = keys.resource_group(group);
         for _ in 0..ATTEMPTS {
             let found = store.get(&key).await?;
             let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(namespace.clone()))?;

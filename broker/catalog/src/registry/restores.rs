@@ -64,9 +64,11 @@ impl Restores<'_> {
         self,
         name: &NamespaceName,
     ) -> Result<Option<(Option<String>, bool)>, NamespaceError> {
-        let (store, keys) = (self.0.store(), self.0.keys());
+        let store = self.0.store();
+        let keys = self.0.keys();
         let Some(stored) = store.get(&keys.namespace(name)).await? else { return Ok(None) };
-        let (policies, initial) = (decode::<Policies>(&stored.value)?, self.0.initial_policies());
+        let policies = decode::<Policies>(&stored.value)?;
+        let initial = self.0.initial_policies();
         let origin = policies.properties.get(ORIGIN_PROPERTY).cloned();
         let bundles = initial.bundles.clone();
         let mut is_used =
@@ -85,7 +87,8 @@ impl Restores<'_> {
 
     /// Reserves the name of a namespace that does not exist, after freeing the state of a deleted one.
     pub async fn reserve(self, name: &NamespaceName, record: &RestoreRecord) -> Result<(), NamespaceError> {
-        let (keys, value) = (self.0.keys(), encode(record));
+        let keys = self.0.keys();
+        let value = encode(record);
         self.0.incarnations().sweep(Deleted::Namespace(name.clone())).await?;
         if self.0.has_topics(name).await? {
             return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
@@ -119,7 +122,9 @@ impl Restores<'_> {
         epoch: u64,
         origin: Option<String>,
     ) -> Result<u64, NamespaceError> {
-        let (store, keys, incarnations) = (self.0.store(), self.0.keys(), self.0.incarnations());
+        let store = self.0.store();
+        let keys = self.0.keys();
+        let incarnations = self.0.incarnations();
         let (_, reserved) = self.get(name).await?.ok_or(NamespaceError::Conflict)?;
         let tenant = store.get(&keys.tenant(name.tenant())).await?;
         let tenant = tenant.ok_or_else(|| NamespaceError::TenantNotFound(name.tenant().clone()))?;
@@ -132,7 +137,8 @@ impl Restores<'_> {
                 .or_insert_with(|| "false".to_owned());
         }
         policies.properties.extend(origin.map(|origin| (ORIGIN_PROPERTY.to_owned(), origin)));
-        let (key, value) = (keys.namespace(name), encode(&policies));
+        let key = keys.namespace(name);
+        let value = encode(&policies);
         let unchanged = Compare::ModRevision(tenant.key.clone(), tenant.mod_revision);
         let txn = Txn {
             compares: vec![reserved, unchanged, Compare::Absent(key.clone())],

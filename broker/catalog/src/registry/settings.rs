@@ -175,7 +175,8 @@ impl<'a> Values<'a> {
     }
 
     fn dispatch_rate(self, prefix: &str) -> Option<DispatchRate> {
-        let (messages, bytes) = (self.get(&format!("{prefix}InMsg")), self.get(&format!("{prefix}InByte")));
+        let messages = self.get(&format!("{prefix}InMsg"));
+        let bytes = self.get(&format!("{prefix}InByte"));
         (messages > 0 || bytes > 0).then_some(DispatchRate { messages, bytes, ..DispatchRate::UNLIMITED })
     }
 

@@ -92,7 +92,8 @@ async fn attempt(
     deleted: &Deleted,
     is_just_deleted: bool,
 ) -> Result<(), NamespaceError> {
-    let (key, incarnations) = (deleted.key(namespaces.keys()), namespaces.incarnations());
+    let key = deleted.key(namespaces.keys());
+    let incarnations = namespaces.incarnations();
     let (unchanged, has_tombstone) = match namespaces.store().get(&key).await? {
         Some(tombstone) => (Compare::ModRevision(key.clone(), tombstone.mod_revision), true),
         None if matches!(deleted, Deleted::Topic(_)) && !is_just_deleted => return Ok(()),
@@ -159,7 +160,8 @@ impl Sweep<'_> {
     }
 
     async fn free_namespace(&self, name: &NamespaceName) -> Result<(), NamespaceError> {
-        let (keys, incarnations) = (self.namespaces.keys(), self.namespaces.incarnations());
+        let keys = self.namespaces.keys();
+        let incarnations = self.namespaces.incarnations();
         let tombstone = incarnations.tombstone(self.deleted).await?;
         // Only an empty namespace can be deleted. One with topics has lost its record, and still needs its cursors.
         if !incarnations.has_state(name, tombstone.is_some()).await?
@@ -208,8 +210,8 @@ impl Sweep<'_> {
         let mut policies: Policies = decode(&stored.value)?;
         let is_of_topic = |name: &str| TopicName::parse(name).is_ok_and(|it| it.base() == *topic);
         if policies.auth_policies.destination_auth.extract_if(.., |name, _| is_of_topic(name)).count() > 0 {
-            let (unchanged, value) =
-                (Compare::ModRevision(key.clone(), stored.mod_revision), encode(&policies));
+            let unchanged = Compare::ModRevision(key.clone(), stored.mod_revision);
+            let value = encode(&policies);
             let revision = self.with(vec![unchanged]).commit(vec![Op::put(&key, value.clone())]).await?;
             self.namespaces.caches().namespaces.apply(&key, WriteResult::Written(revision, Some(value)));
             self.namespaces.caches().notify();

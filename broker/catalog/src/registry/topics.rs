@@ -64,8 +64,11 @@ impl Namespaces {
     /// Reads the records that [`Self::check_load`] and [`Self::partition_metadata`] use, because the watch may not
     /// have brought another broker's change yet. If the store does not answer in time, the cached records stay.
     pub async fn catch_up(&self, topic: &TopicName) {
-        let (store, keys, caches) = (self.store(), self.keys(), self.caches());
-        let (namespace, partitioned) = (keys.namespace(topic.namespace()), keys.partitioned(&topic.base()));
+        let store = self.store();
+        let keys = self.keys();
+        let caches = self.caches();
+        let namespace = keys.namespace(topic.namespace());
+        let partitioned = keys.partitioned(&topic.base());
         let read = async {
             if self.policies(topic.namespace()).is_none()
                 && caches.namespaces.refresh(store, &namespace).await?
@@ -116,7 +119,9 @@ impl Namespaces {
     ) -> Result<u32, NamespaceError> {
         let mut rule = self.auto_creation(topic.namespace())?;
         if *topic == *COORDINATOR_TOPIC {
-            (rule.allowed, rule.partitions, may_create) = (true, Some(COORDINATORS_DEFAULT), true);
+            rule.allowed = true;
+            rule.partitions = Some(COORDINATORS_DEFAULT);
+            may_create = true;
         } else if self.must_be_partitioned(topic) {
             rule.partitions.get_or_insert(1);
         }
@@ -182,7 +187,8 @@ impl Namespaces {
                 return Err(NamespaceError::PartitionCount(partitions));
             }
             let _limit_guard = self.reserve_topics(topic, partitions).await?;
-            let (key, plain) = (self.keys().partitioned(topic), existence_key(self.keys(), topic));
+            let key = self.keys().partitioned(topic);
+            let plain = existence_key(self.keys(), topic);
             let settings = settings
                 .filter(|it| !it.is_empty())
                 .map(|it| (self.keys().topic_settings(topic), encode(it)));
@@ -349,7 +355,8 @@ impl Namespaces {
         topic: &TopicName,
         deletion: Deletion,
     ) -> Result<(), NamespaceError> {
-        let (key, settings) = (self.keys().partitioned(topic), self.keys().topic_settings(topic));
+        let key = self.keys().partitioned(topic);
+        let settings = self.keys().topic_settings(topic);
         let tombstone = self.incarnations().tombstone(&Deleted::Topic(topic.clone())).await?;
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
@@ -575,7 +582,8 @@ impl Namespaces {
     /// # Errors
     /// Metadata errors.
     pub async fn delete_topic_record(&self, topic: &TopicName) -> Result<(), NamespaceError> {
-        let (key, successor) = (self.keys().topic_settings(topic), self.keys().partitioned(topic));
+        let key = self.keys().topic_settings(topic);
+        let successor = self.keys().partitioned(topic);
         for _ in 0..ATTEMPTS {
             if self.store().get(&key).await?.is_none() || self.store().get(&successor).await?.is_some() {
                 return Ok(());

@@ -254,7 +254,8 @@ impl Client {
     }
 
     fn unexpected(&self, resource: &Resource) -> anyhow::Error {
-        let (url, path) = (&self.url, &resource.path);
+        let url = &self.url;
+        let path = &resource.path;
         let text =
             format_args!("unexpected response from {url}{path}. Check that it is a broker of this version");
         coded(Code::UNSUPPORTED_VERSION, text)
@@ -279,7 +280,8 @@ fn not_answered(error: reqwest::Error, url: &Url, is_source: bool) -> anyhow::Er
             format_args!("{origin} did not answer within {TIMEOUT:?}. The request may still take effect");
         return coded(Code::TIMED_OUT, text);
     }
-    let (error, advice) = (anyhow::Error::new(error), "Pass the URL of its REST API with");
+    let error = anyhow::Error::new(error);
+    let advice = "Pass the URL of its REST API with";
     coded(
         Code::SERVICE_NOT_READY,
         format_args!("no broker answers at {origin}: {}. {advice} {url_flag}", error.root_cause()),

@@ -96,7 +96,8 @@ impl Args {
     /// Follows each partition with the browse route, which creates no subscription.
     async fn browse(&self, client: &Client, sink: &mut Sink) -> Result<()> {
         let mut readers = self.readers(client).await?;
-        let (mut last_message, mut unreadable) = (Instant::now(), 0);
+        let mut last_message = Instant::now();
+        let mut unreadable = 0;
         'rounds: loop {
             let mut has_more = false;
             for reader in &mut readers {
@@ -137,7 +138,8 @@ impl Args {
                 format_args!("{} stores no messages. Pass --subscription", self.topic),
             ));
         }
-        let (from, all) = (self.from.unwrap_or(Position::Earliest), partitions(client, &self.topic).await?);
+        let from = self.from.unwrap_or(Position::Earliest);
+        let all = partitions(client, &self.topic).await?;
         if matches!(from, Position::Id(_)) && all.len() > 1 {
             let text = format_args!("a message id belongs to one partition. Pass {}-partition-N", self.topic);
             return Err(coded(Code::INVALID_POSITION, text));
@@ -205,7 +207,8 @@ impl Args {
 
     /// Writes the messages that have arrived, then acknowledges them and asks for as many more.
     async fn deliver(&self, socket: &mut Socket, sink: &mut Sink) -> Result<()> {
-        let (mut closed, mut requested) = (std::pin::pin!(sink::closed()), 0);
+        let mut closed = std::pin::pin!(sink::closed());
+        let mut requested = 0;
         while sink.left > 0 {
             let permits = sink.left.min(WINDOW).saturating_sub(requested);
             requested += permits;
@@ -265,7 +268,8 @@ struct Delivery {
 impl Delivery {
     fn into_message(self) -> Result<Message> {
         let id = MessageIdData::decode(&STANDARD.decode(self.message_id)?[..])?;
-        let (partition, index) = (id.partition().try_into().ok(), id.batch_index().try_into().ok());
+        let partition = id.partition().try_into().ok();
+        let index = id.batch_index().try_into().ok();
         // A client can set a time that no calendar has, and that must not block the subscription.
         let millis = |time: &str| {
             u64::try_from(humantime::parse_rfc3339(time).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis())

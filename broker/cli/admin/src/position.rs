@@ -66,7 +66,8 @@ impl MessageId {
         let mut parts = text.split(':');
         // The API's ids are signed, and it reads the largest ledger id as "latest".
         let mut id = || parts.next()?.parse::<u64>().ok().filter(|id| *id < i64::MAX as u64);
-        let (ledger, entry) = (id()?, id()?);
+        let ledger = id()?;
+        let entry = id()?;
         let mut optional = || match parts.next() {
             None | Some("-1") => Some(None),
             Some(part) => u32::try_from(part.parse::<i32>().ok()?).ok().map(Some),

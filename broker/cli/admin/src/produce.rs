@@ -129,7 +129,8 @@ impl Args {
             ));
         }
         let is_typed = file_bytes.is_none() && std::io::stdin().is_terminal();
-        let (progress, input) = ((!is_typed).then(Progress::counting), self.read(reader)?);
+        let progress = (!is_typed).then(Progress::counting);
+        let input = self.read(reader)?;
         let mut run = Run { input, progress, file_bytes, sent: 0, durable: 0, failure: None };
         let outcome = match schema {
             Some(schema) => run.over_http(client, &self.topic, &schema["version"]).await,
@@ -160,9 +161,11 @@ impl Args {
         &self,
         reader: Box<dyn std::io::Read + Send>,
     ) -> Result<mpsc::Receiver<Result<Chunk, LineError>>> {
-        let (Self { format, key, property, .. }, (sender, receiver)) = (self.clone(), mpsc::channel(2));
+        let Self { format, key, property, .. } = self.clone();
+        let (sender, receiver) = mpsc::channel(2);
         std::thread::Builder::new().name("input".to_owned()).spawn(move || {
-            let (mut records, mut chunk) = (Records::new(reader, format), Vec::new());
+            let mut records = Records::new(reader, format);
+            let mut chunk = Vec::new();
             let end = loop {
                 let mut record = match records.next() {
                     Some(Ok(record)) => record,
@@ -228,7 +231,9 @@ impl Run {
         };
         // After a failed write, the reader reports why the connection has ended.
         let mut write = std::pin::pin!(futures::FutureExt::fuse(write));
-        let (mut lines, mut has_input, mut slot) = (VecDeque::new(), true, None);
+        let mut lines = VecDeque::new();
+        let mut has_input = true;
+        let mut slot = None;
         loop {
             let is_sending = has_input && self.failure.is_none();
             if !is_sending && lines.is_empty() {

@@ -26,7 +26,8 @@ impl Refusal {
         // The API answers an unknown route with the standard phrase of the status.
         let reason = reason.filter(|reason| reason != standard);
         if reason.is_none() && matches!(status.as_u16(), 300..=399 | 404 | 405) {
-            let (code, path) = (Code::UNSUPPORTED_VERSION, &resource.path);
+            let code = Code::UNSUPPORTED_VERSION;
+            let path = &resource.path;
             let text =
                 format!("{code}: {url} does not serve {path}. Check that it is a broker of this version");
             return Self { status: None, reason: text.clone(), text };

@@ -23,7 +23,8 @@ pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
 
 /// Formats a duration in days and smaller units, which have a fixed length.
 pub(crate) fn duration(duration: Duration) -> String {
-    let (mut text, mut rest) = (String::new(), duration.as_millis());
+    let mut text = String::new();
+    let mut rest = duration.as_millis();
     for (unit, ms) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)] {
         if rest >= ms {
             text += &format!("{}{unit}", rest / ms);

@@ -183,7 +183,8 @@ async fn report(
 /// Ledgers from a previously accepted loss name an earlier incarnation and do not count. Neither do ledgers
 /// that the store has deleted.
 fn cut(view: &LossView, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
-    let (is, known) = (view.incarnation()?, Scanned { view, cut: false });
+    let is = view.incarnation()?;
+    let known = Scanned { view, cut: false };
     let all = owners.iter().flat_map(|owner| &owner.ledgers);
     let now = all.filter(|loss| loss.counts_on.contains(&is) && !known.has_accepted_loss(loss.ledger));
     let entries: u64 = now.filter(|loss| view.stat(loss.ledger).is_some()).map(LedgerLoss::entries).sum();

@@ -134,9 +134,8 @@ async fn adopt_logs(storage: &Storage, tasks: &TaskGroup) -> anyhow::Result<Logs
     if logs.with_context(|| format!("GM-5001: cannot list the write-ahead logs; {AGAIN}"))?.is_empty() {
         return Ok(Logs::default());
     }
-    let (clock, unopened) = (SystemClock::shared(), |error: OpenError| {
-        failure::coded(error.code(), format_args!("{error}; {AGAIN}"))
-    });
+    let clock = SystemClock::shared();
+    let unopened = |error: OpenError| failure::coded(error.code(), format_args!("{error}; {AGAIN}"));
     let tier =
         Tier::open(offload, cluster, clock.clone(), metadata.clone(), tasks).await.map_err(unopened)?;
     let tier = tier.with_context(|| {

@@ -140,7 +140,8 @@ async fn run_rebuild(args: RebuildArgs) -> anyhow::Result<ExitCode> {
         failure::coded(error.code(), format_args!("{doing}: {error}"))
     };
     let options = rebuild::Options { read_back: args.verify, names: args.name.into_iter().collect() };
-    let (meta, cluster) = (storage.metadata.clone(), storage.cluster.clone());
+    let meta = storage.metadata.clone();
+    let cluster = storage.cluster.clone();
     let progress = Progress::default();
     let report = |read, total| progress.report(read, total);
     let plan = rebuild::plan(&*meta, &cluster, &stores, &options, &report).await;
@@ -153,7 +154,8 @@ async fn run_rebuild(args: RebuildArgs) -> anyhow::Result<ExitCode> {
         }
     } else {
         let alone = storage.lock.is_some();
-        let (clock, grace_ms) = (SystemClock::shared(), storage.offload.removal_grace_ms());
+        let clock = SystemClock::shared();
+        let grace_ms = storage.offload.removal_grace_ms();
         let target = rebuild::Target { meta, cluster, stores, clock, grace_ms, adopt: args.adopt, alone };
         rebuild::apply(&target, &mut plan, &tasks).await.map_err(failed)?;
         writeln!(std::io::stdout(), "{plan}")?;

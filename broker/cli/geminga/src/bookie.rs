@@ -172,6 +172,7 @@ async fn serve_http(config: &Config, tasks: &TaskGroup) -> anyhow::Result<HttpSe
 
 fn ready(node: &Node, http: &HttpServer, dir: &Path) {
     http.attach(node);
-    let (id, address) = (node.bookie().id(), node.address());
+    let id = node.bookie().id();
+    let address = node.address();
     process::print_ready(format_args!("bookie {id} {address} data {}", dir.display()));
 }

@@ -82,8 +82,10 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
 
 async fn run(config: Config) -> anyhow::Result<()> {
     let mut signals = process::StopSignals::listen()?;
-    let (tasks, base_tasks) = (TaskGroup::new(), TaskGroup::new());
-    let (traffic, labels) = (ZoneTraffic::new(&config.zone), Labels::cluster(&config.cluster));
+    let tasks = TaskGroup::new();
+    let base_tasks = TaskGroup::new();
+    let traffic = ZoneTraffic::new(&config.zone);
+    let labels = Labels::cluster(&config.cluster);
     let counted = traffic.clone();
     let _metrics = metrics::register(move |page| counted.add_to(page, &labels));
     let start = async {
@@ -146,7 +148,8 @@ async fn take_lease(
     peer: &Peer,
     tasks: &TaskGroup,
 ) -> anyhow::Result<Session> {
-    let (keys, member) = (Keys::new(&config.cluster), &peer.member);
+    let keys = Keys::new(&config.cluster);
+    let member = &peer.member;
     level::initialize(&**metadata, &keys).await.map_err(level_check::failed)?;
     level::check(&**metadata, &keys).await.map_err(level_check::failed)?;
     let mut leased = vec![
@@ -173,7 +176,8 @@ async fn connect_bookies(
     name: &str,
     tasks: &TaskGroup,
 ) -> anyhow::Result<(LedgerClient, geminga_broker::repair::BookieAccess)> {
-    let (keys, bookies) = (Keys::new(&config.cluster), registry.clone());
+    let keys = Keys::new(&config.cluster);
+    let bookies = registry.clone();
     let mut client = config.bookie_client(name)?;
     if !config.zone.is_empty() {
         client = client.metered(traffic.meters("bookie", move |address| bookies.view().zone_at(address)));
@@ -182,7 +186,8 @@ async fn connect_bookies(
     let quorum = config.quorum()?;
     let health = Some(rpc.health().clone());
     let placement = ZonePlacement::new(registry.clone(), health, quorum.write(), Rng::from_system());
-    let (placement, rpc) = (Arc::new(placement), Arc::new(rpc));
+    let placement = Arc::new(placement);
+    let rpc = Arc::new(rpc);
     let repair = geminga_broker::repair::BookieAccess {
         rpc: rpc.clone(),
         registry: registry.clone(),
@@ -223,7 +228,8 @@ async fn start_broker(
     };
     let link = BoundLink::bind(&config.client_ports(), config.link_port).await?;
     let peer = Peer::new(&addresses, link.address.clone(), Rng::from_system().next_u64());
-    let (keys, member) = (Keys::new(&config.cluster), addresses.member());
+    let keys = Keys::new(&config.cluster);
+    let member = addresses.member();
     let session = take_lease(config, &metadata, &clock, &peer, base_tasks).await?;
     let (_, link) = listeners.link.insert(link.join(&*metadata, &config.cluster).await?);
     let registry = Registry::start(metadata.clone(), keys.clone(), tasks)

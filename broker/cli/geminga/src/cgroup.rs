@@ -15,7 +15,8 @@ pub(crate) fn memory_limit() -> Option<u64> {
 }
 
 fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let (groups, mounts) = (read("/proc/self/cgroup".as_ref())?, read("/proc/self/mountinfo".as_ref())?);
+    let groups = read("/proc/self/cgroup".as_ref())?;
+    let mounts = read("/proc/self/mountinfo".as_ref())?;
     let files = mounts.lines().filter_map(|mount| limit_files(mount, &groups)).flatten();
     // Version 2 shows "no limit" as `max`, which does not parse.
     let limits = files.filter_map(|file| read(&file)?.trim().parse().ok());
@@ -27,7 +28,8 @@ fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
 fn limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
     let (place, file_system) = mount.split_once(" - ")?;
     let mut place = place.split(' ').skip(3);
-    let (root, mount_point) = (place.next()?, Path::new(place.next()?));
+    let root = place.next()?;
+    let mount_point = Path::new(place.next()?);
     let (controller, names): (_, &[&str]) = match file_system.split(' ').collect::<Vec<_>>()[..] {
         ["cgroup2", ..] => ("", &["memory.max", "memory.high"]),
         ["cgroup", _, options, ..] if options.split(',').any(|option| option == "memory") => {
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn truncated_files_give_the_limit_or_none() {
-        let (groups, mut rng) = ("4:memory:/docker/ab\n0::/", Rng::seeded(1));
+        let groups = "4:memory:/docker/ab\n0::/";
+        let mut rng = Rng::seeded(1);
         let mut cut = |text: &'static str| {
             let from = rng.below(text.len() as u64) as usize;
             &text[from..=from + rng.below((text.len() - from) as u64) as usize]

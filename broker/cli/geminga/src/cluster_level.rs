@@ -19,7 +19,8 @@ const RAISE_ATTEMPTS: usize = 5;
 /// Runs `geminga admin cluster-level`.
 pub(crate) async fn main(args: ClusterLevelArgs) -> Result<ExitCode> {
     let tasks = TaskGroup::new();
-    let (file, dir) = (args.config.as_deref(), args.data_dir.as_deref());
+    let file = args.config.as_deref();
+    let dir = args.data_dir.as_deref();
     let storage = match (args.role, dir) {
         (Some(StorageRole::Broker) | None, None) => crate::storage::of_cluster(file, &tasks).await?,
         (Some(StorageRole::Broker), Some(_)) => {
@@ -34,9 +35,11 @@ pub(crate) async fn main(args: ClusterLevelArgs) -> Result<ExitCode> {
 }
 
 async fn run(store: &dyn MetadataStore, cluster: &str, raise: bool) -> Result<()> {
-    let (keys, target) = (Keys::new(cluster), Level::SUPPORTED);
+    let keys = Keys::new(cluster);
+    let target = Level::SUPPORTED;
     let is_removed = |record: &[u8]| BookieRecord::decode(record).is_ok_and(|r| r.state == NodeState::Gone);
-    let (mut out, mut raised) = (std::io::stdout(), false);
+    let mut out = std::io::stdout();
+    let mut raised = false;
     for _ in 0..RAISE_ATTEMPTS {
         let survey = level::survey(store, &keys, is_removed).await.map_err(failed)?;
         if survey.nodes.is_empty() {
@@ -75,7 +78,8 @@ fn table(cluster: &str, survey: &Survey) -> String {
     let row = |role: &str, name: &str, state: &str, level: &dyn std::fmt::Display| {
         format!("{role:<6}  {name:<width$}  {state:<7}  {level}\n")
     };
-    let (level, supported) = (survey.level, Level::SUPPORTED);
+    let level = survey.level;
+    let supported = Level::SUPPORTED;
     let mut text = format!("Cluster {cluster} is at level {level}. This build supports level {supported}.\n");
     text += &row("ROLE", "NAME", "STATE", &"SUPPORTS");
     for node in &survey.nodes {

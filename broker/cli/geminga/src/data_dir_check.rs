@@ -89,7 +89,8 @@ fn compare(known: &Expected, store: &StoreIdentity) -> Result<(), Mismatch> {
         (Expected::Record(record), StoreIdentity::Store { incarnation, boot, former }) => {
             let boot = *boot;
             if record.incarnation != *incarnation && !former.contains(&record.incarnation) {
-                let (known, found) = (record.incarnation.to_string(), incarnation.to_string());
+                let known = record.incarnation.to_string();
+                let found = incarnation.to_string();
                 Err(Mismatch::OtherStore { known, found })
             } else if record.boot > boot {
                 Err(Mismatch::OlderCopy { known: record.boot, found: boot })
@@ -121,7 +122,8 @@ pub(crate) struct CheckResult {
 
 impl DataDirCheck {
     fn refused(&self, why: &Mismatch) -> anyhow::Error {
-        let (metadata, store) = (self.metadata_path.display(), self.store_path.display());
+        let metadata = self.metadata_path.display();
+        let store = self.store_path.display();
         failure::coded(
             Code::DATA_DIRECTORY_FOREIGN,
             format_args!(

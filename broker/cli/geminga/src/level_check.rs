@@ -32,7 +32,8 @@ pub(crate) async fn recheck_after_lease_loss(
     keys: &Keys,
     session: &Session,
 ) -> anyhow::Error {
-    let (mut generations, mut rng) = (session.generations(), Rng::from_system());
+    let mut generations = session.generations();
+    let mut rng = Rng::from_system();
     // The generation numbers the broker's etcd leases from 1, and is 0 while it has none. Start-up already
     // checked the cluster level under the first lease.
     let mut confirmed = 1;

@@ -17,7 +17,8 @@ const MOVED: &[(&str, &str)] = &[
 /// Renames moved targets, and repeats each directive for the modules that have moved out of its target. The
 /// repetitions come first, so that a directive which names such a module overrides them.
 pub(crate) fn follow(directives: &str) -> String {
-    let (mut repeated, mut renamed) = (Vec::new(), Vec::new());
+    let mut repeated = Vec::new();
+    let mut renamed = Vec::new();
     for directive in directives.split(',') {
         let (target, level) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
         let parent = format!("{}::", target.trim());

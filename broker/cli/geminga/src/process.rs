@@ -145,7 +145,8 @@ pub(crate) fn raise_open_files() {
     }
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     let shown = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |limit| limit.to_string());
-    let (from, to) = (shown(limit.current), shown(limit.maximum));
+    let from = shown(limit.current);
+    let to = shown(limit.maximum);
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => tracing::info!(%from, %to, "the limit on open files (`ulimit -n`) was raised"),
         // Not fatal: the connection limits are derived from the limit in effect.

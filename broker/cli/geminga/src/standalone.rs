@@ -135,7 +135,9 @@ pub(crate) fn storage(
     let lock = Some(lock(&RealDisk, &dir)?);
     let metadata = RedbStore::open(RealDisk::shared(), &path, SystemClock::shared(), tasks)
         .map_err(|error| metadata_failure(&error, &path))?;
-    let (metadata, cluster, offload) = (Arc::new(metadata), config.broker.cluster, config.offload);
+    let metadata = Arc::new(metadata);
+    let cluster = config.broker.cluster;
+    let offload = config.offload;
     Ok(Storage { metadata, cluster, offload, lock })
 }
 
@@ -198,7 +200,8 @@ async fn run(config: Config, dir: &Path, generated: Option<secure::Defaults>) ->
     if let Some(generated) = &generated {
         generated.generate(config.bind, &config.advertised_host)?;
     }
-    let (labels, store) = (Labels::cluster(&config.broker.cluster), bookie.clone());
+    let labels = Labels::cluster(&config.broker.cluster);
+    let store = bookie.clone();
     let _metrics = metrics::register(move |page| geminga_bookie::add_metrics(page, &labels, &store));
     let metadata = MeasuredStore::wrap(metadata, &config.broker.cluster, clock.clone());
     let (broker, addresses) =
@@ -252,7 +255,8 @@ async fn open_metadata(
     dir: &Path,
     tasks: &TaskGroup,
 ) -> anyhow::Result<(Arc<dyn MetadataStore>, DataDirCheck, CheckResult)> {
-    let (path, store_path) = (dir.join("metadata.redb"), settings.data_dir.clone());
+    let path = dir.join("metadata.redb");
+    let store_path = settings.data_dir.clone();
     let dir_check = DataDirCheck {
         metadata_path: path.clone(),
         store_path: store_path.clone(),

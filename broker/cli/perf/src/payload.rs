@@ -30,7 +30,8 @@ impl WallClock {
         let before = clock.wall_ms();
         let begun = clock.mono();
         loop {
-            let (wall_ms, mono) = (clock.wall_ms(), clock.mono());
+            let wall_ms = clock.wall_ms();
+            let mono = clock.mono();
             if wall_ms != before || mono.saturating_sub(begun) > Duration::from_millis(2) {
                 let epoch_us = (wall_ms * 1000).saturating_sub(mono.as_micros() as u64);
                 return Self { clock, epoch_us };

@@ -120,7 +120,8 @@ async fn open_producers(
         for partition in expand_partitions(pool, &topic).await? {
             for _ in 0..args.producers {
                 let index = producers.len();
-                let (recorder, waker) = (recorder.clone(), waker.clone());
+                let recorder = recorder.clone();
+                let waker = waker.clone();
                 let producer =
                     Producer::open(pool, &partition, index, options, recorder, waker, clock.clone());
                 producers.push(producer.await?);

@@ -179,7 +179,10 @@ impl Recorder {
         state.first_at = None;
         state.interval.reset();
         state.whole.reset();
-        (state.messages, state.bytes, state.interval_messages, state.interval_bytes) = (0, 0, 0, 0);
+        state.messages = 0;
+        state.bytes = 0;
+        state.interval_messages = 0;
+        state.interval_bytes = 0;
     }
 
     /// Messages counted since the warm-up ended.
@@ -201,7 +204,8 @@ impl Recorder {
         state.whole.add(&state.interval).expect("both histograms have the same bounds");
         state.messages += state.interval_messages;
         state.bytes += state.interval_bytes;
-        (state.interval_messages, state.interval_bytes) = (0, 0);
+        state.interval_messages = 0;
+        state.interval_bytes = 0;
         state.interval.reset();
         progress
     }

@@ -207,7 +207,8 @@ fn counted_on(
 
 /// The parts of `ids` that the ascending `runs` do not cover.
 fn gaps(ids: IdRange, runs: &[IdRange]) -> Vec<IdRange> {
-    let (mut out, mut next) = (Vec::new(), ids.first);
+    let mut out = Vec::new();
+    let mut next = ids.first;
     for run in runs {
         if let Some(last) = run.first.previous().filter(|last| next <= *last) {
             out.push(IdRange { first: next, last });

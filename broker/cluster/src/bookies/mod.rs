@@ -119,7 +119,8 @@ impl BookieAdmin {
             DrainRecord::from_bytes(&stored.value).map_err(|_| BookieError::Unreadable(stored.key))?;
         if !drain.drained && self.clock.wall_ms() > drain.updated_ms + REPORT_TIMEOUT_MS {
             let why = "the repair leader reports no progress. Check that all brokers run this release";
-            (drain.problem, drain.seconds_left) = (Some(why.to_owned()), None);
+            drain.problem = Some(why.to_owned());
+            drain.seconds_left = None;
         }
         Ok(Some(drain))
     }
@@ -253,7 +254,8 @@ impl BookieAdmin {
 
     /// Checks that a namespace has enough bookies for an ensemble of this size. `None` stands for the default.
     pub async fn check_ensemble(&self, namespace: &NamespaceName, ensemble: Option<u32>) -> Result<()> {
-        let (view, name) = (self.view().await?, namespace.to_string());
+        let view = self.view().await?;
+        let name = namespace.to_string();
         let need = match ensemble {
             Some(ensemble) => Need::of_policy(name, ensemble),
             None if view.settings.affinities.contains_key(&name) => {

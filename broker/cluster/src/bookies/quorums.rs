@@ -58,7 +58,8 @@ impl Need {
 
     /// Describes the shortfall, if there is one.
     pub(super) fn unmet(&self, view: &View, availability: Availability) -> Option<String> {
-        let (Self { ensemble, source, .. }, count) = (self, self.count(view, availability));
+        let Self { ensemble, source, .. } = self;
+        let count = self.count(view, availability);
         let confined = self.namespace.as_ref().filter(|name| view.settings.affinities.contains_key(*name));
         let groups = confined.map(|name| format!(" in the bookie groups of {name}")).unwrap_or_default();
         let state = if availability == Availability::Writable { "writable" } else { "in service" };
@@ -92,7 +93,8 @@ async fn policies<T: DeserializeOwned>(
     prefix: &str,
     policy: fn(T) -> Option<Persistence>,
 ) -> Result<Vec<Need>> {
-    let (mut pages, mut needs) = (Pages::new(store, prefix), Vec::new());
+    let mut pages = Pages::new(store, prefix);
+    let mut needs = Vec::new();
     while let Some(page) = pages.next().await? {
         for stored in page {
             let record = decode(&stored.value).map_err(|_| BookieError::Unreadable(stored.key.clone()))?;

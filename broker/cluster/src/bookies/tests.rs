@@ -23,12 +23,14 @@ async fn apply(admin: &BookieAdmin, op: Op) {
 
 /// A cluster with `count` running bookies, the default quorum 3/3/2 and the namespace `t/n`.
 async fn cluster(count: usize) -> (BookieAdmin, Arc<ManualClock>) {
-    let (clock, keys) = (Arc::new(ManualClock::default()), Arc::new(Keys::new("c")));
-    let (metadata, default_quorum) =
-        (Arc::new(MemoryStore::new(clock.clone())), QuorumSpec::new(3, 3, 2).unwrap());
+    let clock = Arc::new(ManualClock::default());
+    let keys = Arc::new(Keys::new("c"));
+    let metadata = Arc::new(MemoryStore::new(clock.clone()));
+    let default_quorum = QuorumSpec::new(3, 3, 2).unwrap();
     let admin = BookieAdmin { metadata, keys: keys.clone(), clock: clock.clone(), default_quorum };
     for n in 0..count {
-        let (incarnation, address) = (Incarnation(1), format!("host:{n}"));
+        let incarnation = Incarnation(1);
+        let address = format!("host:{n}");
         let live = LiveRecord { incarnation, address: address.clone(), process: 1 };
         let record = BookieRecord {
             incarnation,

@@ -169,7 +169,8 @@ impl Ownership {
             lost,
         };
         let ownership = Self { inner: Arc::new(inner) };
-        let (follower, stop) = (ownership.clone(), tasks.token());
+        let follower = ownership.clone();
+        let stop = tasks.token();
         tasks.spawn("ownership", OnFailure::StopProcess, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -268,7 +269,8 @@ impl Ownership {
         let mut grants = Vec::new();
         for child in children {
             // A deleted namespace of the same name may have left a counter.
-            let (counter, mut last) = (keys.bundle(child), parent.epoch);
+            let counter = keys.bundle(child);
+            let mut last = parent.epoch;
             match metadata.get(&counter).await.map_err(failed)? {
                 Some(stored) => {
                     last = last.max(decode_epoch(&stored.value).map_err(failed)?);
@@ -276,7 +278,8 @@ impl Ownership {
                 }
                 None => txn.compares.push(Compare::Absent(counter.clone())),
             }
-            let (epoch, acquisition_id) = (OwnerEpoch(last.0 + 1), rng.lock().next_u64());
+            let epoch = OwnerEpoch(last.0 + 1);
+            let acquisition_id = rng.lock().next_u64();
             let owner = Owner { epoch, process: *process, acquisition_id, member: member.clone() };
             txn.ops.push(Op::Put { key: keys.owner(child), value: owner.encode(), lease: Some(lease) });
             txn.ops.push(Op::put(counter, record::encode_epoch(epoch)));
@@ -394,14 +397,15 @@ impl Ownership {
         lock: &BundleLock,
         predecessor: Option<u64>,
     ) -> Result<BundleOwner, OwnershipError> {
-        let (Inner { metadata, keys, member, process, session, rng, .. }, bundle) =
-            (&*self.inner, &lock.bundle);
+        let Inner { metadata, keys, member, process, session, rng, .. } = &*self.inner;
+        let bundle = &lock.bundle;
         let (lease, generation) = session.held().ok_or(OwnershipError::NoSession)?;
         let acquisition_id = rng.lock().next_u64();
         let candidate =
             Candidate { member: member.clone(), process: *process, lease, acquisition_id, predecessor };
-        let (owner, counter, namespace) =
-            (keys.owner(bundle), keys.bundle(bundle), keys.namespace(&bundle.namespace));
+        let owner = keys.owner(bundle);
+        let counter = keys.bundle(bundle);
+        let namespace = keys.namespace(&bundle.namespace);
         match run(&**metadata, bundle, Acquisition::new(BundleKeys { owner, counter, namespace }, candidate))
             .await
         {
@@ -470,7 +474,8 @@ impl Ownership {
     }
 
     async fn verify_all(&self) {
-        let (Inner { metadata, keys, .. }, mut bundles) = (&*self.inner, self.bundles());
+        let Inner { metadata, keys, .. } = &*self.inner;
+        let mut bundles = self.bundles();
         if bundles.len() > SINGLE_READS_MAX
             && let Ok(stored) = list_all(&**metadata, &keys.all_owners_prefix()).await
         {

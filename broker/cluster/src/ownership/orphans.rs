@@ -70,7 +70,8 @@ pub async fn unused_cursor_logs(
         Some(namespace) => (keys.cursor_logs_prefix(namespace), keys.bundles_prefix(namespace)),
         None => (keys.all_cursor_logs_prefix(), keys.all_bundles_prefix()),
     };
-    let (logs, counters) = (list_all_keys(store, &logs).await?, list_all_keys(store, &counters).await?);
+    let logs = list_all_keys(store, &logs).await?;
+    let counters = list_all_keys(store, &counters).await?;
     let used: HashSet<Bundle> =
         counters.iter().filter_map(|record| keys.bundle_of_key(&record.key)).collect();
     let bundles = logs.iter().filter_map(|record| keys.bundle_of_cursor_log_key(&record.key));
@@ -91,7 +92,8 @@ pub async fn topics_of<T>(
     pick: impl Fn(&Record) -> Option<T>,
 ) -> Result<Vec<T>, MetaError> {
     let range = keys.topics_of_bundle(bundle);
-    let (mut after, mut picked) = (range.after.clone(), Vec::new());
+    let mut after = range.after.clone();
+    let mut picked = Vec::new();
     loop {
         let page = store.list(&range.prefix, Some(&after), PAGE).await?;
         let inside = page.iter().take_while(|record| range.contains(record));

@@ -75,7 +75,9 @@ impl Owner {
         let mut fields = FieldReader(value);
         let mut read = || {
             fields.version()?;
-            let (epoch, process, acquisition_id) = (OwnerEpoch(fields.u64()?), fields.u64()?, fields.u64()?);
+            let epoch = OwnerEpoch(fields.u64()?);
+            let process = fields.u64()?;
+            let acquisition_id = fields.u64()?;
             Some(Owner { epoch, process, acquisition_id, member: fields.member()? })
         };
         read().filter(|_| fields.0.is_empty()).ok_or(InvalidRecord)

@@ -65,7 +65,8 @@ async fn guarded(store: &MemoryStore, grant: &Grant) -> TxnOutcome {
 
 #[tokio::test]
 async fn a_lost_lease_passes_the_bundle_to_a_new_owner_with_the_next_epoch() {
-    let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
+    let clock = SystemClock::shared();
+    let tasks = TaskGroup::new();
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let mut first = broker(&store, clock.clone(), 1, &tasks).await;
     let second = broker(&store, clock, 2, &tasks).await;
@@ -88,7 +89,8 @@ async fn a_lost_lease_passes_the_bundle_to_a_new_owner_with_the_next_epoch() {
 
 #[tokio::test]
 async fn concurrent_lookups_acquire_the_bundle_once() {
-    let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
+    let clock = SystemClock::shared();
+    let tasks = TaskGroup::new();
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let one = broker(&store, clock, 1, &tasks).await;
     let grants = futures::future::join_all((0..10).map(|_| mine(&one))).await;
@@ -98,7 +100,8 @@ async fn concurrent_lookups_acquire_the_bundle_once() {
 
 #[tokio::test]
 async fn a_lease_in_doubt_blocks_writes_but_keeps_existing_grants() {
-    let (clock, tasks) = (Arc::new(ManualClock::default()), TaskGroup::new());
+    let clock = Arc::new(ManualClock::default());
+    let tasks = TaskGroup::new();
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let one = broker(&store, clock.clone(), 1, &tasks).await;
     let gate = GatedStore::new(store.clone(), one.session.clone());
@@ -122,7 +125,8 @@ async fn a_lease_in_doubt_blocks_writes_but_keeps_existing_grants() {
 /// The orphan that a new process of broker `n` finds.
 async fn orphan(store: &Arc<MemoryStore>, n: u64, tasks: &TaskGroup) -> Option<Orphan> {
     let ownership = broker(store, SystemClock::shared(), n, tasks).await.ownership;
-    let (store, keys): (Arc<dyn MetadataStore>, _) = (store.clone(), Arc::new(Keys::new("test")));
+    let store: Arc<dyn MetadataStore> = store.clone();
+    let keys = Arc::new(Keys::new("test"));
     let assignment = crate::Assignment::start(&store, keys.clone(), ownership, tasks).await.unwrap();
     orphans::find(&*store, &keys, assignment.get(&bundle())?, |_| false).await.unwrap()
 }
@@ -130,7 +134,8 @@ async fn orphan(store: &Arc<MemoryStore>, n: u64, tasks: &TaskGroup) -> Option<O
 /// The bundle was acquired to serve one topic, and no client uses the other topic.
 #[tokio::test]
 async fn ledgers_left_open_by_a_previous_owner_are_found_in_owned_bundles() {
-    let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
+    let clock = SystemClock::shared();
+    let tasks = TaskGroup::new();
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let keys = Keys::new("test");
     let one = broker(&store, clock.clone(), 1, &tasks).await;
@@ -155,7 +160,8 @@ async fn ledgers_left_open_by_a_previous_owner_are_found_in_owned_bundles() {
 
 #[tokio::test]
 async fn exactly_one_live_broker_finds_an_orphan() {
-    let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
+    let clock = SystemClock::shared();
+    let tasks = TaskGroup::new();
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let keys = Keys::new("test");
     let one = broker(&store, clock, 1, &tasks).await;

@@ -65,18 +65,21 @@ impl Assigner {
         clock: Arc<dyn Clock>,
         assignment: Arc<Assignment>,
     ) -> Self {
-        let (keys, (misplaced, estimates)) = (peers.keys.clone(), Default::default());
+        let keys = peers.keys.clone();
+        let (misplaced, estimates) = Default::default();
         Self { link, peers, own_id, keys, clock, namespaces, assignment, misplaced, estimates }
     }
 
     /// The bundles that this broker owns, but may serve at most while others are overloaded. It visits all bundles only
     /// after a change of the rules or the brokers.
     pub fn misplaced(&self, ownership: &Ownership) -> Vec<Bundle> {
-        let (records, (known, bundles)) = (self.namespaces.placement(), &mut *self.misplaced.lock());
+        let records = self.namespaces.placement();
+        let (known, bundles) = &mut *self.misplaced.lock();
         let current =
             (records.get(), records.anti_affinity_groups(), self.peers.all(), records.preferred_zones());
         if *known != current {
-            let (rules, peers) = (Rules::current(&self.namespaces).with_zones(&current.2), &current.2);
+            let rules = Rules::current(&self.namespaces).with_zones(&current.2);
+            let peers = &current.2;
             let brokers: Vec<_> = peers.iter().map(|peer| (peer.member.name(), 0.0)).collect();
             *bundles = ownership.bundles();
             bundles.retain(|it| {
@@ -114,9 +117,11 @@ impl Assigner {
     /// Chooses the least loaded of the candidates, and this broker if it is one of several equal ones. Brokers that
     /// miss several bookies come last.
     pub fn choose(&self, bundle: &Bundle, candidates: Vec<Arc<Peer>>) -> Result<Arc<Peer>, BundleError> {
-        let (key, now) = (self.keys.owner(bundle), self.clock.mono());
+        let key = self.keys.owner(bundle);
+        let now = self.clock.mono();
         let mut estimates = self.estimates.lock();
-        let (owners, mut counts) = (&self.assignment.owners, self.assignment.counts());
+        let owners = &self.assignment.owners;
+        let mut counts = self.assignment.counts();
         estimates.chosen.retain(|other, (id, at)| {
             *other != key
                 && now < *at + CHOICE_LIFETIME
@@ -128,8 +133,8 @@ impl Assigner {
         estimates.chosen.values().for_each(|(id, _)| *counts.entry(id.clone()).or_default() += 1);
         let mean = estimates.mean_bundle();
         let rank = |peer: &Arc<Peer>| {
-            let (count, reported) =
-                (counts.get(peer.member.id.as_str()).copied().unwrap_or(0) as f64, estimates.of(peer));
+            let count = counts.get(peer.member.id.as_str()).copied().unwrap_or(0) as f64;
+            let reported = estimates.of(peer);
             let score = (reported.score + (count - reported.bundles as f64) * mean).max(0.0);
             (
                 estimates.impaired.contains(&peer.process),

@@ -121,7 +121,8 @@ impl<const N: usize> Rates<N> {
             for ((rate, total), before) in self.rates.iter_mut().zip(totals).zip(self.totals) {
                 *rate += weight * ((total - before) / elapsed - *rate);
             }
-            (self.sampled, self.totals) = (now, totals);
+            self.sampled = now;
+            self.totals = totals;
         }
         self.rates
     }
@@ -219,7 +220,8 @@ impl LoadMeter {
 
     /// The bundles that have loaded topics, or were moved here within `cooldown`.
     pub fn active(&self, cooldown: Duration) -> Vec<Bundle> {
-        let (now, mut bundles) = (self.clock.mono(), self.bundles.lock());
+        let now = self.clock.mono();
+        let mut bundles = self.bundles.lock();
         bundles.retain(|_, meter| {
             Arc::strong_count(&meter.counters) > 1 || meter.moved_at.is_some_and(|at| now < at + cooldown)
         });
@@ -228,7 +230,8 @@ impl LoadMeter {
 
     /// The load of the `owned` bundles. Other bundles without loaded topics are forgotten.
     pub fn sample(&self, owned: BTreeSet<Bundle>) -> Vec<BundleLoad> {
-        let (now, mut bundles) = (self.clock.mono(), self.bundles.lock());
+        let now = self.clock.mono();
+        let mut bundles = self.bundles.lock();
         bundles.retain(|bundle, meter| owned.contains(bundle) || Arc::strong_count(&meter.counters) > 1);
         let sample = |bundle: Bundle| {
             let meter = bundles.get_mut(&bundle);
@@ -259,10 +262,11 @@ mod tests {
     #[test]
     fn a_bundle_sums_its_topics_and_forgets_their_clients_when_they_end() {
         let clock = Arc::new(ManualClock::default());
-        let (meter, bundle) =
-            (LoadMeter::new(clock.clone()), Bundle::parse("a/b/0x00000000_0xffffffff").unwrap());
+        let meter = LoadMeter::new(clock.clone());
+        let bundle = Bundle::parse("a/b/0x00000000_0xffffffff").unwrap();
         let sample = || meter.sample([bundle.clone()].into())[0].load;
-        let (mut one, mut two) = (meter.track(&bundle), meter.track(&bundle));
+        let mut one = meter.track(&bundle);
+        let mut two = meter.track(&bundle);
         one.update((20, 2000), (0, 0), 2, 0);
         two.update((0, 0), (40, 8000), 0, 3);
         clock.advance(Duration::from_secs(2));

@@ -130,7 +130,8 @@ impl<'a> Plan<'a> {
     /// The best destination of a bundle and the gap to it, if that gap exceeds the tolerance.
     fn gap(&self, from: usize, load: &BundleLoad, tolerance: f64) -> Option<(usize, f64)> {
         let to = self.least_loaded(&load.bundle.namespace)?;
-        let (high, low) = (self.scores[from], self.scores[to]);
+        let high = self.scores[from];
+        let low = self.scores[to];
         (high - low > GAP_MIN.max(tolerance * (high + low))).then_some((to, high - low))
     }
 
@@ -139,7 +140,8 @@ impl<'a> Plan<'a> {
         let bundles = self.free_bundles(from).into_iter();
         let moves =
             bundles.filter(|load| !(obey_cooldown && self.is_cooling_down(load))).filter_map(|load| {
-                let ((to, gap), score) = (self.gap(from, load, tolerance)?, load.load.score());
+                let (to, gap) = self.gap(from, load, tolerance)?;
+                let score = load.load.score();
                 let gain = score.min(gap - score) - MOVE_COST * score;
                 (gain > 0.0).then_some((gain, load, to))
             });
@@ -159,7 +161,8 @@ impl<'a> Plan<'a> {
     }
 
     fn may_split(&self, load: &BundleLoad) -> bool {
-        let (config, namespace) = (self.cluster.config, &load.bundle.namespace);
+        let config = self.cluster.config;
+        let namespace = &load.bundle.namespace;
         let planned = self.splits.get(namespace).copied().unwrap_or(0);
         let has_room = |count: usize| ((count + planned) as u64) < config.namespace_bundles_max;
         config.auto_split

@@ -96,7 +96,8 @@ impl Request {
     /// Sends the request, and reports a failure of the link as a [`BundleError`].
     pub async fn send<T: DeserializeOwned>(&self, link: &Rpc, to: &Peer) -> Result<T, BundleError> {
         self.try_send(link, to).await.unwrap_or_else(|error| {
-            let (code, broker) = (Code::BROKER_UNREACHABLE, &to.member.id);
+            let code = Code::BROKER_UNREACHABLE;
+            let broker = &to.member.id;
             Err(BundleError::Unavailable(format!("{code}: cannot reach broker {broker}: {error}")))
         })
     }

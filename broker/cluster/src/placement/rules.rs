@@ -167,9 +167,10 @@ fn share<'n>(namespaces: &[&'n NamespaceName], places: &[&str]) -> Vec<Vec<&'n N
         (0..namespaces.len()).flat_map(|n| (0..places.len()).map(move |p| (n, p))).collect();
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     pairs.sort_by_cached_key(|(n, p)| hasher.hash_one((namespaces[*n], places[*p])));
-    let (mut shares, mut counts) = (vec![Vec::new(); places.len()], vec![0; namespaces.len()]);
-    let (places_each, namespaces_each) =
-        (places.len().div_ceil(namespaces.len().max(1)), namespaces.len().div_ceil(places.len().max(1)));
+    let mut shares = vec![Vec::new(); places.len()];
+    let mut counts = vec![0; namespaces.len()];
+    let places_each = places.len().div_ceil(namespaces.len().max(1));
+    let namespaces_each = namespaces.len().div_ceil(places.len().max(1));
     // In each round, the side that has fewer members takes one more partner each.
     for round in 1..=places_each.max(namespaces_each) {
         for &(n, p) in &pairs {
@@ -222,7 +223,8 @@ mod tests {
         for size in 1..=13usize {
             let group: Vec<_> = (0..size).map(|n| namespace(&format!("t/n{n}"))).collect();
             let rules = Rules::new(&policies, vec![group.clone()]);
-            let (mut on_broker, mut in_domain) = ([0; 6], [0; 3]);
+            let mut on_broker = [0; 6];
+            let mut in_domain = [0; 3];
             for name in &group {
                 let eligible = rules.eligible(name, &brokers);
                 assert!(!eligible.is_empty(), "{name} of {size}");

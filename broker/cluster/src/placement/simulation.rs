@@ -168,7 +168,8 @@ fn oversized_bundles_are_split_up_to_the_namespace_limit() {
     model.add("t/n", 1, |_| (0, 3500, 0.0));
     model.run(60);
     assert_eq!(model.bundles.len(), 4);
-    (model.config.bundle_topics_max, model.config.namespace_bundles_max) = (2, 7);
+    model.config.bundle_topics_max = 2;
+    model.config.namespace_bundles_max = 7;
     model.run(60);
     assert_eq!(model.bundles.len(), 7);
 }
@@ -176,7 +177,8 @@ fn oversized_bundles_are_split_up_to_the_namespace_limit() {
 #[test]
 fn isolation_applies_even_if_balancing_is_off() {
     let mut model = Model::new(4, 1);
-    let (namespaces, primary) = (vec!["t/own".into()], vec!["[23]".into()]);
+    let namespaces = vec!["t/own".into()];
+    let primary = vec!["[23]".into()];
     let policy = IsolationPolicy {
         namespaces,
         primary,
@@ -185,7 +187,8 @@ fn isolation_applies_even_if_balancing_is_off() {
         usage_threshold: 100,
     };
     let policies = PlacementPolicies { isolation: [("p".into(), policy)].into(), ..Default::default() };
-    (model.rules, model.config.auto_move) = (Rules::new(&policies, Vec::new()), false);
+    model.rules = Rules::new(&policies, Vec::new());
+    model.config.auto_move = false;
     model.add("t/own", 4, |_| (0, 10, 1000.0));
     model.add("t/shared", 4, |_| (0, 10, 50.0));
     assert_eq!(model.run(120), 4);

@@ -28,7 +28,8 @@ pub fn middle(range: BundleRange) -> u32 {
 /// The hash that divides topics, given as hash and weight, most evenly.
 pub fn weighted_middle(mut topics: Vec<(u32, f64)>) -> Result<u32, BundleError> {
     topics.sort_by_key(|(hash, _)| *hash);
-    let (half, mut below) = (topics.iter().map(|(_, weight)| weight).sum::<f64>() / 2.0, 0.0);
+    let half = topics.iter().map(|(_, weight)| weight).sum::<f64>() / 2.0;
+    let mut below = 0.0;
     let gaps = topics.windows(2).filter_map(|pair| {
         below += pair[0].1;
         (pair[0].0 < pair[1].0).then(|| (pair[0].0.midpoint(pair[1].0) + 1, (below - half).abs()))

@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn only_five_consecutive_answers_heal_a_link() {
-        let (timeout, answer) = ((Ping::Missed, 1000), (Ping::Answered(None), 900));
+        let timeout = (Ping::Missed, 1000);
+        let answer = (Ping::Answered(None), 900);
         let around = |answers| after(&[vec![timeout], vec![answer; answers], vec![timeout]].concat());
         assert!(around(4).is_unreachable() && !around(5).is_unreachable());
         let healing = |answers| after(&[vec![timeout; 2], vec![answer; answers]].concat());
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_stall_of_the_observer_neither_breaks_nor_heals_a_link() {
-        let (timeout, stall) = ((Ping::Missed, 1000), (Ping::Missed, 8000));
+        let timeout = (Ping::Missed, 1000);
+        let stall = (Ping::Missed, 8000);
         assert!(!after(&[timeout, stall, timeout, stall, stall]).is_unreachable());
         assert!(after(&[timeout, timeout, stall]).is_unreachable());
     }

@@ -61,7 +61,8 @@ impl Schedule {
         if is_isolated {
             self.isolations = if now < self.last_isolated + FORGET_AFTER { self.isolations + 1 } else { 1 };
         }
-        (self.is_isolated, self.last_isolated) = (is_isolated, now);
+        self.is_isolated = is_isolated;
+        self.last_isolated = now;
     }
 
     /// Returns the due actions of the broker `own`. Call it several times per second. `is_needed` means that no
@@ -114,8 +115,8 @@ mod tests {
     #[test]
     fn a_broker_that_was_frozen_waits_again() {
         let other = Node { process: 1, ..Node::default() };
-        let (verdict, schedule) =
-            (Verdict { unresponsive: [other].into(), ..Verdict::default() }, &mut Schedule::default());
+        let verdict = Verdict { unresponsive: [other].into(), ..Verdict::default() };
+        let schedule = &mut Schedule::default();
         assert_eq!(wait(schedule, &verdict, 900), None);
         assert_eq!(schedule.step(&verdict, &Node::default(), false, Duration::from_secs(5)), []);
         assert_eq!(wait(schedule, &verdict, 9000), Some(1000));
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn a_flapping_broker_stays_out_longer_unless_it_is_needed() {
-        let (healthy, schedule) = (Verdict::default(), &mut Schedule::default());
+        let healthy = Verdict::default();
+        let schedule = &mut Schedule::default();
         for (rejoins_s, stays_s) in [(3, 1), (6, 1), (12, 1), (24, 1), (48, 1), (60, 600), (3, 1)] {
             schedule.set_isolated(true, schedule.last_step);
             assert_eq!(wait(schedule, &healthy, 99_000), Some(rejoins_s * 1000));

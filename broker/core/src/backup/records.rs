@@ -62,7 +62,8 @@ async fn list(storage: &Storage, kind: RecordKind, prefix: Option<String>) -> Re
 
 pub(super) async fn of_cluster(topics: &Topics, scope: &str) -> Result<Vec<Record>, TopicError> {
     let storage = &topics.storage;
-    let (mut records, tenant) = (Vec::new(), scope.split('/').next());
+    let mut records = Vec::new();
+    let tenant = scope.split('/').next();
     for kind in CLUSTER_KINDS {
         let is_wanted =
             |it: &Record| scope.is_empty() || !kind.is_of_tenant() || it.name.split('/').next() == tenant;
@@ -129,13 +130,15 @@ pub(super) async fn check_level(topics: &Topics, records: &[Record]) -> Result<(
 
 pub(super) async fn restore_cluster(topics: &Topics, request: &RestoreCluster) -> Result<(), TopicError> {
     check_level(topics, &request.image.records).await?;
-    let (store, keys) = (&*topics.storage.metadata, &topics.storage.keys);
+    let store = &*topics.storage.metadata;
+    let keys = &topics.storage.keys;
     for record in &request.image.records {
         let kind = RecordKind::try_from(record.kind).map_err(invalid)?;
         let key =
             cluster_prefix(keys, kind).ok_or_else(|| invalid("a record is out of place"))? + &record.name;
         let existing = store.get(&key).await.map_err(of_metadata)?;
-        let (mut value, mut replaces) = (record.value.clone(), request.overwrites && kind.is_of_tenant());
+        let mut value = record.value.clone();
+        let mut replaces = request.overwrites && kind.is_of_tenant();
         if kind == RecordKind::Tenant {
             let old: Option<Tenant> =
                 existing.as_ref().map(|it| decode(&it.value)).transpose().map_err(unreadable)?;
@@ -183,16 +186,20 @@ pub(super) fn policies(
     rename(&mut it.replicator_dispatch_rate, clusters);
     rename(&mut it.cluster_subscribe_rate, clusters);
     rename(&mut it.publish_max_message_rate, clusters);
-    (it.replication_clusters, it.allowed_clusters, it.deleted) =
-        ([cluster.to_owned()].into(), [].into(), false);
+    it.replication_clusters = [cluster.to_owned()].into();
+    it.allowed_clusters = [].into();
+    it.deleted = false;
     for (topic, grants) in take(&mut it.auth_policies.destination_auth) {
         let topic =
             TopicName::parse(&topic).and_then(|old| TopicName::new(old.domain(), name.clone(), old.local()));
         it.auth_policies.destination_auth.insert(topic.map_err(invalid)?.to_string(), grants);
     }
     if request.uses_default_storage {
-        (it.persistence, it.offload_policies, it.offload_deletion_lag_ms) = (None, None, None);
-        (it.offload_threshold, it.offload_threshold_in_seconds) = (-1, -1);
+        it.persistence = None;
+        it.offload_policies = None;
+        it.offload_deletion_lag_ms = None;
+        it.offload_threshold = -1;
+        it.offload_threshold_in_seconds = -1;
     }
     Ok(it)
 }
@@ -210,9 +217,11 @@ pub(super) fn offload_policies(policies: &Policies) -> Policies {
 /// The settings of a restored topic. It is not replicated, and is no longer a mirror.
 pub(super) fn topic_settings(request: &RestoreNamespace, stored: &[u8]) -> Result<TopicRecord, TopicError> {
     let mut it: TopicRecord = decode(stored).map_err(invalid)?;
-    (it.mirror, it.policies.replication_clusters) = (None, None);
+    it.mirror = None;
+    it.policies.replication_clusters = None;
     if request.uses_default_storage {
-        (it.policies.persistence, it.policies.offload) = (None, None);
+        it.policies.persistence = None;
+        it.policies.offload = None;
     }
     if request.keeps_expired {
         age_limits::lift_in_topic(&mut it, stored_policies(request)?.retention_policies);

@@ -41,9 +41,11 @@ impl<'a> Restore<'a> {
 
     /// What this cluster has under the name.
     pub async fn status(self) -> Result<RestoreStatus, TopicError> {
-        let (store, keys) = (&*self.topics.storage.metadata, &self.topics.storage.keys);
+        let store = &*self.topics.storage.metadata;
+        let keys = &self.topics.storage.keys;
         let list = async |prefix: String| list_all_keys(store, &prefix).await.map_err(of_metadata);
-        let (mut partitioned, mut others) = (Vec::new(), Vec::new());
+        let mut partitioned = Vec::new();
+        let mut others = Vec::new();
         for it in list(keys.partitioned_prefix(self.name)).await? {
             partitioned.extend(keys.partitioned_of_key(&it.key).map(|it| it.to_string()));
         }
@@ -204,8 +206,10 @@ impl<'a> Restore<'a> {
         if existing.is_some_and(|(origin, _)| origin.as_ref() == Some(&request.origin)) {
             return Ok(());
         }
-        let ((_, reserved), policies) = (self.reservation(&request.origin).await?, self.policies(request)?);
-        let (bundles, context) = (records::bundles_of(&policies)?, &self.topics.context);
+        let (_, reserved) = self.reservation(&request.origin).await?;
+        let policies = self.policies(request)?;
+        let bundles = records::bundles_of(&policies)?;
+        let context = &self.topics.context;
         let restored = RestoredNamespace {
             old: NamespaceName::parse(&request.image.name).map_err(invalid)?,
             new: self.name.clone(),
@@ -233,7 +237,8 @@ impl<'a> Restore<'a> {
     }
 
     async fn topic_ids(self, images: &[TopicImage]) -> Result<BTreeMap<String, (u64, u64)>, TopicError> {
-        let (storage, mut new) = (&self.topics.storage, BTreeMap::new());
+        let storage = &self.topics.storage;
+        let mut new = BTreeMap::new();
         let prefix = storage.keys.topics_prefix(self.name);
         let mut pages = Pages::new(&*storage.metadata, &prefix);
         while let Some(page) = pages.next().await.map_err(of_metadata)? {

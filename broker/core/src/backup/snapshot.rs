@@ -76,8 +76,10 @@ impl<'a> Snapshot<'a> {
     }
 
     pub(super) async fn positions(&self) -> Result<Positions, TopicError> {
-        let (context, Grant { bundle, epoch, .. }) = (&self.topics.context, &self.grant);
-        let (holds, now_ms) = (BackupHolds(&context.namespaces), context.clock.wall_ms());
+        let context = &self.topics.context;
+        let Grant { bundle, epoch, .. } = &self.grant;
+        let holds = BackupHolds(&context.namespaces);
+        let now_ms = context.clock.wall_ms();
         if !holds.confirm(self.backup, now_ms).await.map_err(of_metadata)? {
             return Err(outdated("the backup's hold has expired"));
         }
@@ -150,7 +152,8 @@ impl<'a> Snapshot<'a> {
     }
 
     pub(super) async fn ends(&self, committed: &Committed) -> Result<Ends, TopicError> {
-        let (storage, bundle) = (&self.topics.storage, &self.grant.bundle);
+        let storage = &self.topics.storage;
+        let bundle = &self.grant.bundle;
         // Checkpoints must not be newer than the end of their log, and aborted entries not older.
         let before = self.cursors().await?;
         let pick = |stored: &Record| Some((storage.keys.topic_of_key(&stored.key)?, stored.value.clone()));
@@ -158,7 +161,8 @@ impl<'a> Snapshot<'a> {
             orphans::topics_of(&*storage.metadata, &storage.keys, bundle, pick).await.map_err(of_metadata)?;
         let ends: Vec<_> = stored.iter().map(|(name, record)| self.end_of(name, record)).collect();
         let images: Vec<_> = stream::iter(ends).buffered(CONCURRENCY).try_collect().await?;
-        let (after, mut recorded) = (self.cursors().await?, HashMap::<_, Vec<_>>::new());
+        let after = self.cursors().await?;
+        let mut recorded = HashMap::<_, Vec<_>>::new();
         self.recorded()?
             .into_iter()
             .for_each(|commit| recorded.entry(commit.topic).or_default().push(commit));
@@ -241,7 +245,8 @@ fn outcomes(
 fn image(name: &TopicName, state: &State, next_index: u64) -> Result<TopicImage, TopicError> {
     let first = state.segments().first();
     let first_index = first.map(|it| it.first_index).or(state.open().map(|it| it.first_index));
-    let (start, end) = (state.first().into(), state.end().into());
+    let start = state.first().into();
+    let end = state.end().into();
     Ok(TopicImage {
         name: name.local().to_owned(),
         id: state.topic_id.0,
@@ -274,7 +279,8 @@ fn offloaded_before(state: &State) -> LedgerId {
 
 fn view(side: &SideLedger) -> Result<View, TopicError> {
     let at = |entry| StoredPosition { ledger: side.ledger.id.0, entry };
-    let (end, bytes) = (at(side.ledger.last.map_or(0, |last| last.0 + 1)), side.ledger.length);
+    let end = at(side.ledger.last.map_or(0, |last| last.0 + 1));
+    let bytes = side.ledger.length;
     Ok(View {
         stream: Stream { start: at(0), end, bytes, ..Stream::default() },
         footer: side.footer.0,

@@ -25,7 +25,8 @@ pub struct Backups<'a>(pub(crate) &'a Arc<Topics>);
 impl Backups<'_> {
     /// Creates or renews the hold of a backup.
     pub async fn hold(self, backup: u64, hold: Hold) -> Result<(), TopicError> {
-        let (holds, now_ms) = (BackupHolds(&self.0.bundles.namespaces), self.0.context.clock.wall_ms());
+        let holds = BackupHolds(&self.0.bundles.namespaces);
+        let now_ms = self.0.context.clock.wall_ms();
         if hold.is_renewal && !holds.confirm(backup, now_ms).await.map_err(of_metadata)? {
             return Err(outdated("the backup's hold has expired"));
         }
@@ -39,7 +40,8 @@ impl Backups<'_> {
 
     /// The namespaces in a scope, and the records outside them.
     pub async fn cluster(self, scope: &str) -> Result<ClusterImage, TopicError> {
-        let (storage, context) = (&self.0.storage, &self.0.context);
+        let storage = &self.0.storage;
+        let context = &self.0.context;
         let listed = list_all_keys(&*storage.metadata, &storage.keys.all_namespaces_prefix()).await;
         let names =
             listed.map_err(of_metadata)?.into_iter().filter_map(|it| storage.keys.namespace_of_key(&it.key));

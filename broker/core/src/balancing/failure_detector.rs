@@ -36,7 +36,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Watches this broker's links. It never returns in a cluster.
 pub(crate) async fn run(balancing: Arc<Balancing>) {
     let Some(assigner) = balancing.assigner() else { return };
-    let (topics, changed) = (&balancing.topics, Arc::<Notify>::default());
+    let topics = &balancing.topics;
+    let changed = Arc::<Notify>::default();
     let own = Node { name: balancing.cluster.member().name().to_owned(), process: topics.context.boot };
     let mut detector = Detector {
         balancing: &balancing,
@@ -83,7 +84,8 @@ struct Detector<'a> {
 impl Detector<'_> {
     async fn step(&mut self) {
         let Balancing { topics, reports, isolated, .. } = self.balancing;
-        let (now, stored) = (topics.context.clock.mono(), reports.stored());
+        let now = topics.context.clock.mono();
+        let stored = reports.stored();
         let is_isolated = self.schedule.is_isolated();
         let mut report = Report { broker: self.own.clone(), is_isolated, ..Report::default() };
         if topics.context.level.allows(Level::EXTENDED_STATE) {
@@ -98,7 +100,8 @@ impl Detector<'_> {
             }
         }
         reports.publish(&report);
-        let (verdict, is_needed) = (self.verdict(&report), self.brokers.members().is_empty());
+        let verdict = self.verdict(&report);
+        let is_needed = self.brokers.members().is_empty();
         let mut evicted: Vec<_> = self.brokers.dead().map(|node| (node, "refuses connections")).collect();
         for action in self.schedule.step(&verdict, &self.own, is_needed, now) {
             match action {
@@ -128,7 +131,8 @@ impl Detector<'_> {
     }
 
     fn verdict(&mut self, report: &Report) -> Verdict {
-        let (Balancing { topics, reports, .. }, members) = (self.balancing, self.brokers.members());
+        let Balancing { topics, reports, .. } = self.balancing;
+        let members = self.brokers.members();
         let version = reports.version();
         self.verdict.take_if(|(known, _)| *known != version);
         let decide = || (version, Verdict::of(members, &reports.stored()));

@@ -29,7 +29,8 @@ impl Handover<'_> {
     /// Returns the broker with this id if it may serve the bundle and is ready to.
     pub(super) async fn named_successor(&self, id: &str) -> Result<Arc<Peer>, BundleError> {
         let peer = self.assigner.peers.get(id).ok_or_else(|| BundleError::UnknownBroker(id.to_owned()))?;
-        let (namespace, name) = (&self.bundle.namespace, peer.member.name());
+        let namespace = &self.bundle.namespace;
+        let name = peer.member.name();
         if !self.assigner.eligible(namespace, &BTreeSet::new()).contains(&peer) {
             return Err(BundleError::Refused(format!(
                 "a preferred zone, isolation policy or anti-affinity group keeps namespace {namespace} off broker {name}"
@@ -73,7 +74,8 @@ impl Handover<'_> {
     }
 
     async fn hand_over(&self, successor: &Peer, cooldown: bool) -> Result<(), BundleError> {
-        let (bundle, clock) = (self.bundle, &self.topics.context.clock);
+        let bundle = self.bundle;
+        let clock = &self.topics.context.clock;
         let started = clock.mono();
         let suspension = Suspension::begin(self.topics, bundle).await?;
         let take =

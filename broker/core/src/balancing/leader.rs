@@ -46,22 +46,24 @@ impl Leader {
         self.totals.retain(|id, _| assigner.peers.get(id).is_some());
         for (peer, answer) in peers.iter().zip(answers) {
             let Some(report) = answer.ok().filter(|report| report.broker == peer.member.id) else { continue };
-            let (score, bundles, cpu_percent) =
-                (report.total().score(), report.bundles.len() + report.idle_bundles, report.cpu_percent);
+            let score = report.total().score();
+            let bundles = report.bundles.len() + report.idle_bundles;
+            let cpu_percent = report.cpu_percent;
             self.totals.insert(
                 report.broker.clone(),
                 LoadSummary { process: peer.process, score, bundles, cpu_percent },
             );
             reports.extend(Some(report).filter(|report| !report.leaving));
         }
-        let (topics, namespaces) = (&balancing.topics, &balancing.topics.bundles.namespaces);
+        let topics = &balancing.topics;
+        let namespaces = &balancing.topics.bundles.namespaces;
         self.may_split = self.may_split || split::is_supported(topics).await.unwrap_or(false);
         let may_split = self.may_split;
         let bundle_count = |name: &NamespaceName| {
             Some(namespaces.boundaries().of(name).filter(|_| may_split)?.ranges().count())
         };
-        let (rules, config) =
-            (Rules::current(namespaces).with_zones(&peers), &topics.context.config.balancer);
+        let rules = Rules::current(namespaces).with_zones(&peers);
+        let config = &topics.context.config.balancer;
         let actions = self.balancer.round(&plan::Cluster {
             brokers: &reports,
             rules: &rules,

@@ -23,8 +23,8 @@ pub(super) struct LinkReports {
 
 impl LinkReports {
     pub(super) fn new(storage: Arc<Storage>, broker: &str) -> Self {
-        let (key, cache) =
-            (storage.keys.reachability(broker), RecordCache::new(storage.keys.reachability("")));
+        let key = storage.keys.reachability(broker);
+        let cache = RecordCache::new(storage.keys.reachability(""));
         Self { storage, key, cache, own: watch::Sender::default() }
     }
 
@@ -58,7 +58,8 @@ impl LinkReports {
 
     /// Replaces this broker's report. It is stored in the background.
     pub(super) fn publish(&self, report: &Report) {
-        let (old, new) = (self.own(), Some(report).filter(|it| !it.is_empty()));
+        let old = self.own();
+        let new = Some(report).filter(|it| !it.is_empty());
         if old.as_deref() == new {
             return;
         }
@@ -83,7 +84,9 @@ impl LinkReports {
             tracing::debug!(%error, "cannot read the reports on broken links; retrying");
             sleep(INTERVAL).await;
         }
-        let (mut changes, mut lease, mut written) = (self.own.subscribe(), None, None);
+        let mut changes = self.own.subscribe();
+        let mut lease = None;
+        let mut written = None;
         loop {
             let report = changes.borrow_and_update().clone();
             match self.store(report.as_deref(), written != report, &mut lease).await {

@@ -130,7 +130,8 @@ impl Balancing {
 
     /// The report for the leader, which has the bundles that it may want to move or split.
     fn short_load(&self) -> BrokerLoad {
-        let (context, ownership) = (&self.topics.context, &self.topics.bundles.ownership);
+        let context = &self.topics.context;
+        let ownership = &self.topics.bundles.ownership;
         if ownership.count() <= IDLE_BUNDLES_MAX || !context.level.allows(Level::EXTENDED_STATE) {
             return self.load();
         }
@@ -145,7 +146,8 @@ impl Balancing {
     }
 
     fn load_of(&self, owned: Vec<Bundle>) -> BrokerLoad {
-        let (bundles, meter) = (&self.topics.bundles, &self.topics.load_meter);
+        let bundles = &self.topics.bundles;
+        let meter = &self.topics.load_meter;
         // The bundles of a deleted namespace keep their owner.
         let owned = owned.into_iter().filter(|bundle| bundles.namespaces.boundaries().contains(bundle));
         BrokerLoad {
@@ -167,7 +169,8 @@ impl Balancing {
 
     /// The bundles that a broker owns, in order.
     pub async fn bundles_of(&self, broker: &Member) -> Result<Vec<Bundle>, BundleError> {
-        let (storage, boundaries) = (&self.topics.storage, self.topics.bundles.namespaces.boundaries());
+        let storage = &self.topics.storage;
+        let boundaries = self.topics.bundles.namespaces.boundaries();
         let owners = list_all(&*storage.metadata, &storage.keys.all_owners_prefix())
             .await
             .map_err(BundleError::unavailable)?;
@@ -232,7 +235,8 @@ impl Balancing {
     pub(crate) fn handle(self: &Arc<Self>, request: Request, format: Format) -> BoxFuture<'_, Bytes> {
         Box::pin(async move {
             let refuse = |error| format.encode(&Err::<(), BundleError>(error), &[]);
-            let (balancing, (done, response)) = (self.clone(), oneshot::channel());
+            let balancing = self.clone();
+            let (done, response) = oneshot::channel();
             let work = async move { drop(done.send(balancing.answer(request, format).await)) };
             self.topics.context.tasks.spawn("control request", OnFailure::Log, work);
             response.await.unwrap_or_else(|_| refuse(BundleError::unavailable("the broker is stopping")))

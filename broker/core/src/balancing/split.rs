@@ -121,7 +121,8 @@ async fn hashes_by_id(topics: &Topics, bundle: &Bundle) -> Result<HashMap<TopicI
 
 /// Steps 2 and 3.
 async fn install(topics: &Topics, parent: &Grant, children: &[Bundle]) -> Result<(), BundleError> {
-    let (storage, bundles) = (&topics.storage, &topics.bundles);
+    let storage = &topics.storage;
+    let bundles = &topics.bundles;
     // A child may have an owner and a log from a deleted namespace of the same name.
     let mut locks = Vec::new();
     for child in children {
@@ -160,7 +161,8 @@ async fn install(topics: &Topics, parent: &Grant, children: &[Bundle]) -> Result
 /// Deletes the cursor log of `unused`, unless that bundle has an epoch counter. `grant` must be for the current
 /// bundle that contains the start of `unused`: only a split of that bundle could be writing the log.
 pub(crate) async fn delete_unused_log(topics: &Topics, grant: &Grant, unused: &Bundle) {
-    let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
+    let storage = &topics.storage;
+    let ownership = &topics.bundles.ownership;
     let counter = storage.keys.bundle(unused);
     let _no_split = ownership.lock(&grant.bundle).await;
     if !ownership.is_valid(grant) || !matches!(storage.metadata.get(&counter).await, Ok(None)) {

@@ -40,7 +40,8 @@ impl World {
     }
 
     async fn join(&mut self, broker: Broker) {
-        let (core, id) = (&broker.server.core, broker.id.clone());
+        let core = &broker.server.core;
+        let id = broker.id.clone();
         let peers = core.peers().clone();
         let is_leader = move || peers.all().first().is_some_and(|first| first.member.id == id);
         start_balancing(&core.topics, &core.balancing, is_leader);
@@ -100,7 +101,9 @@ async fn start_traffic(world: &World, bundles: u32, topics: usize) -> Vec<Traffi
     sleep(Duration::from_millis(10)).await;
     let start = async |n: usize| {
         let name = TopicName::parse(&format!("persistent://{}/t{}", namespace(), n * 37)).unwrap();
-        let (server, sent, received) = (&owner(world, &name).await.server, Recorder::new(), Recorder::new());
+        let server = &owner(world, &name).await.server;
+        let sent = Recorder::new();
+        let received = Recorder::new();
         let (spec, options) = subscription(&received);
         let consumer = server.session.subscribe(&name, spec, &options).await.unwrap();
         let mut unread = server.publish(&name, vec![Bytes::from_static(b"before"); 3]).await;
@@ -117,7 +120,8 @@ async fn start_traffic(world: &World, bundles: u32, topics: usize) -> Vec<Traffi
 /// Publishes once more to each topic, and reads its subscription to the end.
 async fn verify(world: &World, traffic: Vec<Traffic>, run: &str) {
     for Traffic { name, sent, mut unread, .. } in traffic {
-        let (server, reader) = (&owner(world, &name).await.server, Recorder::new());
+        let server = &owner(world, &name).await.server;
+        let reader = Recorder::new();
         server.admin.topic(&name).await.unwrap().unload().await;
         let last = server.publish(&name, vec![Bytes::from_static(b"after")]).await;
         let receipts = sent.take_events().into_iter();
@@ -155,7 +159,8 @@ async fn verify(world: &World, traffic: Vec<Traffic>, run: &str) {
 #[tokio::test(start_paused = true)]
 async fn clients_get_their_receipts_and_then_the_successors_address() {
     let world = World::new(3).await;
-    let (traffic, successor) = (start_traffic(&world, 1, 1).await, &world.brokers[1].id);
+    let traffic = start_traffic(&world, 1, 1).await;
+    let successor = &world.brokers[1].id;
     let balancing = world.brokers[0].server.admin.balancing();
     assert_eq!(
         balancing.unload(&whole(), Some("nobody:1")).await,

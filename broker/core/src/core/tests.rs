@@ -89,7 +89,8 @@ async fn interrupted_deletions_are_finished_after_the_start() {
 
 #[tokio::test]
 async fn no_topic_is_created_in_a_namespace_that_is_being_deleted() {
-    let (cluster, name) = (TestCluster::new(1), topic("late"));
+    let cluster = TestCluster::new(1);
+    let name = topic("late");
     let server = start(&cluster).await;
     // Another broker marks the namespace as deleted, and this broker has not seen that yet.
     start(&cluster).await.set_policies(|policies| policies.deleted = true).await;
@@ -100,7 +101,8 @@ async fn no_topic_is_created_in_a_namespace_that_is_being_deleted() {
 
 #[tokio::test]
 async fn no_partition_is_created_for_a_topic_that_is_being_deleted() {
-    let (cluster, base) = (TestCluster::new(1), topic("going"));
+    let cluster = TestCluster::new(1);
+    let base = topic("going");
     let server = start(&cluster).await;
     server.admin.namespaces().create_partitioned(&base, 2, Default::default()).await.unwrap();
     let existing = server.core.topics.open(&base.partition(1), true).await.unwrap();
@@ -144,7 +146,8 @@ async fn first_member(cluster: &TestCluster) -> Option<BookieRef> {
 #[tokio::test(start_paused = true)]
 async fn a_failed_bookie_is_replaced_in_an_idle_ledger_and_deletions_resume_when_it_returns() {
     let cluster = TestCluster::new(3);
-    let (server, bookies) = (start(&cluster).await, cluster.bookies.refs());
+    let server = start(&cluster).await;
+    let bookies = cluster.bookies.refs();
     register_bookies(&cluster).await;
     let registry = Registry::start(cluster.metadata.clone(), keys(), &cluster.tasks).await.unwrap();
     let timeouts =
@@ -217,7 +220,8 @@ async fn the_lease_ends_even_if_a_topic_does_not_unload_in_time() {
 
 #[tokio::test]
 async fn one_of_several_concurrent_creations_of_a_topic_succeeds() {
-    let (server, name) = (start(&TestCluster::new(1)).await, topic("new"));
+    let server = start(&TestCluster::new(1)).await;
+    let name = topic("new");
     let errors = join_all((0..8).map(async |_| server.admin.create_topic(&name).await.err())).await;
     assert_eq!(errors.iter().filter(|error| error.is_none()).count(), 1, "{errors:?}");
     assert!(errors.iter().flatten().all(|error| matches!(error, TopicError::Conflict(_))), "{errors:?}");
@@ -225,8 +229,10 @@ async fn one_of_several_concurrent_creations_of_a_topic_succeeds() {
 
 #[tokio::test]
 async fn subscriptions_can_be_created_again_once_bookies_are_back() {
-    let (cluster, name) = (TestCluster::new(1), topic("quiet"));
-    let (server, bookie) = (start(&cluster).await, cluster.bookies.refs().remove(0));
+    let cluster = TestCluster::new(1);
+    let name = topic("quiet");
+    let server = start(&cluster).await;
+    let bookie = cluster.bookies.refs().remove(0);
     server.admin.create_topic(&name).await.unwrap();
     cluster.bookies.faults(&bookie.id, |faults| faults.down = true);
     assert!(create_subscription(&server, &name, "a").await.is_err());
@@ -256,7 +262,8 @@ async fn the_topic_limit_holds_for_concurrent_creations() {
 
 #[tokio::test]
 async fn concurrent_creations_and_deletions_of_subscriptions_leave_the_topic_loaded() {
-    let (server, name) = (start(&TestCluster::new(1)).await, topic("many"));
+    let server = start(&TestCluster::new(1)).await;
+    let name = topic("many");
     server.set_policies(|policies| policies.max_subscriptions_per_topic = Some(3)).await;
     let handle = server.admin.create_topic(&name).await.unwrap();
     let created =
@@ -291,13 +298,15 @@ impl Scheduler for Polls {
 
 #[tokio::test(start_paused = true)]
 async fn a_topic_sleeps_while_a_new_consumer_waits_for_an_earlier_read() {
-    let (polls, name) = (Arc::<Polls>::default(), topic("t"));
+    let polls = Arc::<Polls>::default();
+    let name = topic("t");
     let cluster =
         TestCluster { tasks: TaskGroup::with_scheduler(Some(polls.clone())), ..TestCluster::new(1) };
     let server =
         cluster.start(Config { cache: geminga_common::config::ByteSize(0), ..Config::default() }).await;
     let options = crate::session::SubscribeOptions { create_topic: true, schema: None };
-    let (client, bookie) = (Recorder::new(), cluster.bookies.refs().remove(0).id);
+    let client = Recorder::new();
+    let bookie = cluster.bookies.refs().remove(0).id;
     let subscribe =
         async || server.session.subscribe(&name, client.consumer_spec("s"), &options).await.unwrap();
     let first = subscribe().await;

@@ -54,7 +54,8 @@ impl Number {
             };
             return result.map(Self::Integer);
         }
-        let (a, b) = (self.float(), other.float());
+        let a = self.float();
+        let b = other.float();
         Self::finite(match operator {
             "+" => a + b,
             "-" => a - b,
@@ -168,8 +169,9 @@ impl Expression {
             Self::Equal(a, b) => value_of(a)?.equals(value_of(b)?).or(mismatch)?,
             Self::Ordered(a, b, test) => value_of(a)?.compare(value_of(b)?).map(test).or(mismatch)?,
             Self::Between { value, bounds, is_negated } => {
+                let value = value_of(value)?;
                 // After a mismatch, both BETWEEN and NOT BETWEEN are false.
-                let (value, mismatch) = (value_of(value)?, mismatch.map(|_| !is_negated));
+                let mismatch = mismatch.map(|_| !is_negated);
                 let is_outside =
                     |(bound, side)| value.compare(value_of(bound)?).map(|it| it == side).or(mismatch);
                 any(bounds.iter().zip([Ordering::Less, Ordering::Greater]).map(is_outside))? == *is_negated

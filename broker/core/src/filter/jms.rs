@@ -62,7 +62,8 @@ pub(super) fn matches(
     location: Option<Location>,
 ) -> bool {
     let index_of = |name: &str| names.iter().position(|known| known == name);
-    let (mut texts, mut types) = ([None; NAMES_MAX], [None; NAMES_MAX]);
+    let mut texts = [None; NAMES_MAX];
+    let mut types = [None; NAMES_MAX];
     message.properties(&mut |name, value| {
         if let Some(index) = index_of(if name == MESSAGE_ID_PROPERTY { MESSAGE_ID } else { name }) {
             texts[index] = Some(value);

@@ -20,7 +20,8 @@ pub(super) enum Token {
 
 /// Returns the tokens with their byte offsets. The last one is [`Token::End`].
 pub(super) fn tokens(text: &str, is_jms: bool) -> Result<Vec<(usize, Token)>, FilterError> {
-    let (mut tokens, mut rest) = (Vec::new(), text.trim_start());
+    let mut tokens = Vec::new();
+    let mut rest = text.trim_start();
     while !rest.is_empty() {
         let offset = text.len() - rest.len();
         let (token, length) = first_token(rest, is_jms).map_err(|reason| FilterError { offset, reason })?;
@@ -52,7 +53,8 @@ fn first_token(text: &str, is_jms: bool) -> Result<(Token, usize), &'static str>
 
 /// Reads up to the closing quote. A doubled quote stands for itself.
 fn quoted(text: &str, quote: char) -> Result<(String, usize), &'static str> {
-    let (mut value, mut chars) = (String::new(), text.char_indices().skip(1).peekable());
+    let mut value = String::new();
+    let mut chars = text.char_indices().skip(1).peekable();
     while let Some((at, c)) = chars.next() {
         if c == quote && chars.next_if(|(_, next)| *next == quote).is_none() {
             return Ok((value, at + 1));

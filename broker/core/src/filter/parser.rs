@@ -200,7 +200,8 @@ impl Parser {
     }
 
     fn arithmetic(&mut self, operators: &[&'static str], operand: fn(&mut Self) -> Parsed) -> Parsed {
-        let (first, mut steps) = (operand(self)?, Vec::new());
+        let first = operand(self)?;
+        let mut steps = Vec::new();
         while let Some(operator) = self.accept_any(operators) {
             steps.push((operator, operand(self)?));
         }

@@ -89,7 +89,9 @@ fn invalid_expressions_are_refused_with_their_position() {
 #[test]
 fn a_random_condition_and_its_negation_are_never_both_true() {
     let words = "region count missing 'eu' '%' 9 1.5 TRUE = < >= + - / ( ) ( ) , AND OR NOT IS NULL IN LIKE BETWEEN ' \" é";
-    let (words, mut rng, mut valid) = (words.split(' ').collect::<Vec<_>>(), Rng::seeded(1), 0);
+    let words = words.split(' ').collect::<Vec<_>>();
+    let mut rng = Rng::seeded(1);
+    let mut valid = 0;
     for _ in 0..30_000 {
         let length = 1 + rng.below(7);
         let text =

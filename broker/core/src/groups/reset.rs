@@ -44,7 +44,8 @@ impl OffsetChange {
     #[must_use]
     pub fn new(topic: TopicName, from: Option<u64>, wanted: u64, (first, end): (u64, u64)) -> Self {
         let within = |offset: u64| offset.max(first).min(end);
-        let (to, old) = (within(wanted), within(from.unwrap_or(wanted)));
+        let to = within(wanted);
+        let old = within(from.unwrap_or(wanted));
         Self {
             topic,
             from,

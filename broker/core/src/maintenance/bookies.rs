@@ -25,7 +25,8 @@ pub(super) async fn follow(
     timeouts: AbsenceTimeouts,
     settled: Arc<Notify>,
 ) {
-    let (mut absence, clock) = (SuspectDetector::new(timeouts), &topics.context.clock);
+    let mut absence = SuspectDetector::new(timeouts);
+    let clock = &topics.context.clock;
     let mut draining = Vec::new();
     loop {
         let view = views.borrow_and_update().clone();

@@ -43,7 +43,8 @@ impl Raiser {
 }
 
 pub(super) async fn raise_periodically(storage: Arc<Storage>) {
-    let (mut raiser, mut rng) = (Raiser::default(), Rng::from_system());
+    let mut raiser = Raiser::default();
+    let mut rng = Rng::from_system();
     loop {
         if let Err(error) = raiser.check(&*storage.metadata, &storage.keys, storage.clock.mono()).await {
             tracing::debug!(%error, "cannot raise the ledger id up to which bookies may forget deleted ledgers; retrying later");
@@ -62,8 +63,10 @@ mod tests {
 
     #[tokio::test]
     async fn one_of_several_brokers_raises_it_past_ids_that_were_leased_long_ago() {
-        let (meta, keys) = (MemoryStore::new(SystemClock::shared()), Keys::new("c"));
-        let (mut one, mut other) = (Raiser::default(), Raiser::default());
+        let meta = MemoryStore::new(SystemClock::shared());
+        let keys = Keys::new("c");
+        let mut one = Raiser::default();
+        let mut other = Raiser::default();
         let hours = |hours: u64| Mono::ZERO + Duration::from_secs(hours * 3600);
         raise_ids(&meta, &keys.ids(), LedgerId(500)).await.unwrap();
         for raiser in [&mut one, &mut other] {

@@ -40,7 +40,8 @@ async fn end_ownership(
     sweep: &Sweep<'_>,
     name: &NamespaceName,
 ) -> Result<(), NamespaceError> {
-    let (store, keys) = (&*topics.storage.metadata, &topics.storage.keys);
+    let store = &*topics.storage.metadata;
+    let keys = &topics.storage.keys;
     for counter in list_all(store, &keys.bundles_prefix(name)).await? {
         let Some(bundle) = keys.bundle_of_key(&counter.key) else { continue };
         let mut ops = vec![Op::delete(keys.owner(&bundle))];
@@ -55,9 +56,10 @@ async fn end_ownership(
 }
 
 async fn delete_log(topics: &Topics, sweep: &Sweep<'_>, bundle: &Bundle) -> Result<(), NamespaceError> {
-    let (storage, key) = (&topics.storage, topics.storage.keys.cursor_log(bundle));
-    let (before, deps) =
-        (storage.metadata.get(&key).await?, storage.guarded_cursor_deps(OwnerEpoch(0), sweep.guard.clone()));
+    let storage = &topics.storage;
+    let key = topics.storage.keys.cursor_log(bundle);
+    let before = storage.metadata.get(&key).await?;
+    let deps = storage.guarded_cursor_deps(OwnerEpoch(0), sweep.guard.clone());
     let Err(error) = rewrite::delete(deps, bundle).await else { return Ok(()) };
     // Another sweep may have been faster.
     sweep.check().await?;

@@ -45,7 +45,8 @@ pub(super) fn policies(topics: Arc<Topics>) -> impl Future<Output = ()> {
 }
 
 async fn apply(topics: &Topics, scope: Scope) {
-    let (namespaces, context) = (&topics.bundles.namespaces, &topics.context);
+    let namespaces = &topics.bundles.namespaces;
+    let context = &topics.context;
     let affected = match scope {
         Scope::Cluster => {
             context.quotas.forget_unused_groups();

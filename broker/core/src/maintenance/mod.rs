@@ -80,8 +80,10 @@ pub(crate) fn start(
     in_cluster: bool,
     bookies_settled: Arc<Notify>,
 ) {
-    let (storage, log) = (|| topics.storage.clone(), OnFailure::Log);
-    let (stop, draining) = (&topics.context.tasks.token(), &topics.context.draining);
+    let storage = || topics.storage.clone();
+    let log = OnFailure::Log;
+    let stop = &topics.context.tasks.token();
+    let draining = &topics.context.draining;
     spawn(
         topics,
         "finish ledger deletions",
@@ -166,7 +168,8 @@ pub(crate) fn start_balancing(
     balancing: &Arc<Balancing>,
     is_leader: impl Fn() -> bool + Send + 'static,
 ) {
-    let (leaving, fatal) = (&topics.bundles.leaving, OnFailure::StopProcess);
+    let leaving = &topics.bundles.leaving;
+    let fatal = OnFailure::StopProcess;
     let stop = topics.context.tasks.token();
     let until_leaving =
         |work: BoxFuture<'static, ()>| leaving.clone().run_until_cancelled_owned(work).map(drop);

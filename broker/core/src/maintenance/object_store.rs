@@ -67,14 +67,16 @@ async fn count_offloaded(storage: &Storage) -> Result<Offloaded, MetaError> {
     };
     found.store =
         IdentityRecord::decode(&identity.value).map_or_else(|error| error.to_string(), |known| known.place);
-    let (prefix, mut after) = (storage.keys.all_topics_prefix(), None::<String>);
+    let prefix = storage.keys.all_topics_prefix();
+    let mut after = None::<String>;
     loop {
         let page = storage.metadata.list(&prefix, after.as_deref(), PAGE).await?;
         let Some(last) = page.last() else { return Ok(found) };
         after = Some(last.key.clone());
         // A corrupt record is reported when its topic is loaded.
         for (state, _) in page.iter().filter_map(|stored| record::decode(&stored.value).ok()) {
-            let (list, topic) = (&state.list, state.list_id());
+            let list = &state.list;
+            let topic = state.list_id();
             if list.layout().offloaded_bytes == 0 {
                 continue;
             }

@@ -28,10 +28,14 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
 /// Recovers bundles in which a previous owner left ledgers open: at startup, and after their owner has changed. A bundle
 /// whose recovery is stuck delays no other.
 pub(super) async fn recover(topics: Arc<Topics>) {
-    let (changes, permits) = (Arc::<Changes<Bundle>>::default(), Semaphore::new(CONCURRENCY));
+    let changes = Arc::<Changes<Bundle>>::default();
+    let permits = Semaphore::new(CONCURRENCY);
     topics.bundles.assignment.forward(&changes, |bundle| Some(bundle.clone()));
-    let (mut running, mut busy) = (FuturesUnordered::new(), HashSet::new());
-    let (topics, permits, changes) = (&topics, &permits, &changes);
+    let mut running = FuturesUnordered::new();
+    let mut busy = HashSet::new();
+    let topics = &topics;
+    let permits = &permits;
+    let changes = &changes;
     let mut scan = Box::pin(find(topics, changes, Duration::ZERO));
     loop {
         let found = tokio::select! {
@@ -56,7 +60,9 @@ pub(super) async fn recover(topics: Arc<Topics>) {
 
 /// Waits for changed bundles and checks them. Those that cannot be read stay in `changes`.
 async fn find(topics: &Topics, changes: &Changes<Bundle>, pause: Duration) -> Vec<Orphan> {
-    let (storage, bundles, mut found) = (&topics.storage, &topics.bundles, Vec::new());
+    let storage = &topics.storage;
+    let bundles = &topics.bundles;
+    let mut found = Vec::new();
     if !pause.is_zero() {
         changes.wait().await;
         tokio::time::sleep(pause).await;

@@ -20,7 +20,8 @@ const AT_ONCE: usize = 8;
 
 pub(super) async fn keep_loaded(topics: Arc<Topics>) {
     let namespaces = &topics.bundles.namespaces;
-    let (changes, mut failed) = (&topics.unloaded_replicated, Vec::new());
+    let changes = &topics.unloaded_replicated;
+    let mut failed = Vec::new();
     loop {
         if failed.is_empty() {
             changes.wait().await;
@@ -28,7 +29,8 @@ pub(super) async fn keep_loaded(topics: Arc<Topics>) {
             _ = tokio::time::timeout(RETRY, changes.wait()).await;
         }
         changes.extend(std::mem::take(&mut failed));
-        let (changed, has_remotes) = (changes.take(), !namespaces.clusters().remote().is_empty());
+        let changed = changes.take();
+        let has_remotes = !namespaces.clusters().remote().is_empty();
         for namespace in changed {
             if has_remotes
                 && !namespaces.clusters().used_by(&namespace).is_empty()
@@ -45,7 +47,8 @@ pub(super) async fn keep_loaded(topics: Arc<Topics>) {
 async fn load_namespace(topics: &Arc<Topics>, namespace: &NamespaceName) -> bool {
     let namespaces = &topics.bundles.namespaces;
     let Some(bundles) = namespaces.boundaries().of(namespace) else { return true };
-    let (mut due, mut is_complete) = (HashSet::new(), true);
+    let mut due = HashSet::new();
+    let mut is_complete = true;
     for range in bundles.ranges() {
         let bundle = Bundle { namespace: namespace.clone(), range };
         match topics.bundles.resolve(&bundle).await {

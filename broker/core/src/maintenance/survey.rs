@@ -72,7 +72,8 @@ pub(super) async fn complete(topics: &Arc<Topics>) {
 }
 
 fn start(topics: &Arc<Topics>) {
-    let (context, topics) = (&topics.context, topics.clone());
+    let context = &topics.context;
+    let topics = topics.clone();
     context.unloaded.surveys.send_modify(|count| *count += 1);
     let jobs =
         context.unloaded.assign(&topics.unsurveyed, |it| topics.bundles.assigned(it), context.clock.mono());
@@ -129,7 +130,8 @@ async fn cursors_of(
 
 /// The records of the outdated topics that exist and are not loaded.
 async fn records(topics: &Topics, job: &Job) -> Result<Vec<(TopicName, Record)>, MetaError> {
-    let (store, keys) = (&*topics.storage.metadata, &topics.storage.keys);
+    let store = &*topics.storage.metadata;
+    let keys = &topics.storage.keys;
     let pick = |stored: &Record| {
         Some((keys.topic_of_key(&stored.key).filter(|name| topics.get(name).is_none())?, stored.clone()))
     };
@@ -144,7 +146,8 @@ async fn records(topics: &Topics, job: &Job) -> Result<Vec<(TopicName, Record)>,
 }
 
 async fn measure_bundle(topics: &Arc<Topics>, job: &Job) -> Result<Measured, TopicError> {
-    let (mut measured, ledgers) = (Measured::default(), topics.storage.unowned_deps().ledgers);
+    let mut measured = Measured::default();
+    let ledgers = topics.storage.unowned_deps().ledgers;
     let records = records(topics, job).await.map_err(|error| TopicError::metadata(&error))?;
     // Groups that are newer than this broker's ownership have a loaded coordinator.
     let is_first_owner = topics.bundles.is_first_epoch(&job.bundle.namespace, job.epoch)
@@ -204,13 +207,15 @@ async fn measure_topic(
         let _may_be_estimates =
             tokio::time::timeout(LIST_TIMEOUT, list_floors(topics, &mut state, &images)).await;
     }
-    let (log, mut subscriptions) = (ClosedLog { ledgers, state: &state }, Vec::new());
+    let log = ClosedLog { ledgers, state: &state };
+    let mut subscriptions = Vec::new();
     for (name, _, image) in &images {
         if !is_replicator(name.as_str()) {
             subscriptions.push(log.backlog(name.clone(), image.clone()).await);
         }
     }
-    let (context, policies) = (&topics.context, topics.context.policies.resolve(name));
+    let context = &topics.context;
+    let policies = topics.context.policies.resolve(name);
     let rules = policies.timing_hash();
     context.unloaded.rules_are(name, rules, context.clock.wall_ms());
     let due_ms = match context.unloaded.settled(name, job.epoch) {
@@ -257,8 +262,10 @@ impl ClosedLog<'_> {
     async fn backlog(&self, name: SubscriptionName, image: CursorImage) -> StoredBacklog {
         let is_filtered =
             image.properties.contains_key(FILTER_PROPERTY) || jms_selector(&image.properties).is_some();
-        let (state, acks) = (self.state, AckState::non_durable(image.acked));
-        let (floor, entries) = (state.settle(acks.floor()), acks.backlog(state));
+        let state = self.state;
+        let acks = AckState::non_durable(image.acked);
+        let floor = state.settle(acks.floor());
+        let entries = acks.backlog(state);
         let messages_from = |from| state.next_index.0.saturating_sub(state.index_rank(from));
         let mut messages = MessageEstimate::of_backlog(&acks, state, is_filtered, messages_from);
         if !messages.is_exact && !is_filtered {

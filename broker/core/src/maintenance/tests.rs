@@ -65,8 +65,8 @@ async fn a_quiet_topic_has_no_open_ledger_and_is_not_scanned() {
 async fn a_ttl_acts_on_time_after_an_unload_a_move_or_a_crash() {
     for event in ["none", "move", "crash"] {
         let (mut cluster, first) = quiet(Some(4)).await;
-        let (second, bundle) =
-            (join(&mut cluster).await, topics(&first).bundles.bundle_of(&topic("t")).unwrap());
+        let second = join(&mut cluster).await;
+        let bundle = topics(&first).bundles.bundle_of(&topic("t")).unwrap();
         match event {
             "move" => first.server.core.balancing.unload(&bundle, Some(&second.id)).await.unwrap(),
             "crash" => cluster.crash(&first).await,
@@ -133,7 +133,8 @@ async fn the_lag_of_groups_loads_no_idle_topic() {
 #[tokio::test(start_paused = true)]
 async fn a_load_report_only_counts_idle_bundles() {
     let broker = join(&mut Cluster::new().await).await;
-    let (bundles, name) = (&topics(&broker).bundles, NamespaceName::parse("public/wide").unwrap());
+    let bundles = &topics(&broker).bundles;
+    let name = NamespaceName::parse("public/wide").unwrap();
     let mut policies = bundles.namespaces.initial_policies();
     policies.bundles = geminga_broker_catalog::BundlesData::equal(300);
     bundles.namespaces.create_namespace(&name, &policies).await.unwrap();

@@ -67,7 +67,8 @@ pub(super) async fn load_on_time(topics: Arc<Topics>) {
 
 async fn next_due(context: &TopicContext) -> TopicName {
     loop {
-        let (now_ms, scheduled) = (context.clock.wall_ms(), context.unloaded.scheduled.notified());
+        let now_ms = context.clock.wall_ms();
+        let scheduled = context.unloaded.scheduled.notified();
         let next = context.unloaded.schedule.lock().pop(now_ms);
         match next {
             Ok(name) => return name,
@@ -82,7 +83,8 @@ async fn next_due(context: &TopicContext) -> TopicName {
 
 /// Loads the topics that are due, without the usual pause.
 pub(super) async fn load_due(topics: &Arc<Topics>) {
-    let (mut due, now_ms) = (topics.context.unloaded.known(None).topics, topics.context.clock.wall_ms());
+    let mut due = topics.context.unloaded.known(None).topics;
+    let now_ms = topics.context.clock.wall_ms();
     due.retain(|topic| topic.due_ms.is_some_and(|ms| ms <= now_ms));
     futures::stream::iter(due)
         .for_each_concurrent(AT_ONCE, |topic| async move {
@@ -93,7 +95,8 @@ pub(super) async fn load_due(topics: &Arc<Topics>) {
 
 /// Loads each topic once whose ledgers should move to pages or to the archive. The cluster level must allow that.
 pub(super) async fn convert_records(topics: &Arc<Topics>) {
-    let (stats, mut converted) = (&topics.context.unloaded, HashSet::new());
+    let stats = &topics.context.unloaded;
+    let mut converted = HashSet::new();
     loop {
         stats.unpaged.wait().await;
         for name in stats.unpaged.take() {
@@ -125,7 +128,8 @@ pub(super) fn due_ms(
     cursors: &Subscriptions,
     backlogs: &[StoredBacklog],
 ) -> Option<u64> {
-    let (now_ms, rules) = (context.clock.wall_ms(), &policies.backlog);
+    let now_ms = context.clock.wall_ms();
+    let rules = &policies.backlog;
     let holds = cursors.iter().filter(|(.., image)| !follows_retention(&image.properties, policies));
     let floor = holds.map(|(.., image)| image.acked.floor).min();
     let oldest_ms = backlogs.iter().filter(|it| it.entries > 0).map(|it| it.oldest_ms.unwrap_or(0)).min();

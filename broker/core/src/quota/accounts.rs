@@ -89,7 +89,8 @@ impl Quotas {
     fn tenant(&self, name: &TenantName) -> (Arc<TenantAccount>, TenantQuota) {
         // Read the record under the lock, so that an older one is never applied after a newer one.
         let mut tenants = self.tenants.lock();
-        let (quota, account) = (self.namespaces.quotas().of_tenant(name), tenants.entry(name.clone()));
+        let quota = self.namespaces.quotas().of_tenant(name);
+        let account = tenants.entry(name.clone());
         let account = account.or_insert_with(|| {
             let marker = Arc::new(self.storage.recent.marker(name));
             let (limiters, traffic, budget, stored, connections_elsewhere, admission) = Default::default();
@@ -136,7 +137,8 @@ impl Quotas {
         if self.other_brokers.swap(other_brokers, Relaxed) != other_brokers {
             names.extend(self.tenants.lock().keys().cloned());
         }
-        let (mut shortfalls, now) = (Vec::new(), self.clock.mono());
+        let mut shortfalls = Vec::new();
+        let now = self.clock.mono();
         let mut collect = |limiters: &Limiters, owner: &dyn Fn() -> LimiterOwner| {
             for direction in [Direction::Publish, Direction::Dispatch] {
                 limiters[direction as usize].visit(|limiter| {
@@ -204,7 +206,8 @@ impl Quotas {
             let (account, quota) = self.tenant(tenant);
             let max = quota.max_connections.map_or(u64::MAX, NonZeroU64::get);
             let is_new = || !account.connections.contains(client.id());
-            let (mut elsewhere, mut _admission) = (account.connections_elsewhere.load(Relaxed), None);
+            let mut elsewhere = account.connections_elsewhere.load(Relaxed);
+            let mut _admission = None;
             if let Some(peers) = self.peers.get().filter(|_| quota.max_connections.is_some() && is_new()) {
                 _admission = Some(account.admission.lock().await);
                 if is_new() {

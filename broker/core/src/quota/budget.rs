@@ -88,7 +88,8 @@ impl State {
     }
 
     fn grant(&mut self, share: BudgetShare, bytes: u64, now: Mono) -> PublishPermit {
-        let (account, period) = (self.accounts.entry(share.0.id).or_default(), period_of(now));
+        let account = self.accounts.entry(share.0.id).or_default();
+        let period = period_of(now);
         let recent = &mut account.recent[(period % 2) as usize];
         *recent = (period, bytes + if recent.0 == period { recent.1 } else { 0 });
         account.held += bytes;
@@ -287,8 +288,10 @@ mod tests {
     async fn a_flood_is_held_to_its_window_while_a_quiet_tenant_passes() {
         let (_, flood, quiet) = budget();
         drop(try_take(&quiet, 1));
-        let (first, _second) = (try_take(&flood, 5).unwrap(), try_take(&flood, 5).unwrap());
-        let (mut third, mut fourth) = (pin!(flood.take(5)), pin!(flood.take(1)));
+        let first = try_take(&flood, 5).unwrap();
+        let _second = try_take(&flood, 5).unwrap();
+        let mut third = pin!(flood.take(5));
+        let mut fourth = pin!(flood.take(1));
         assert!(poll!(&mut third).is_pending() && poll!(&mut fourth).is_pending());
         assert!(try_take(&quiet, 30).is_some(), "one request may exceed the window");
         drop(first);
@@ -300,7 +303,8 @@ mod tests {
     async fn a_newcomer_goes_before_the_tenant_that_has_filled_the_budget() {
         let (_, flood, quiet) = budget();
         let mut held: Vec<_> = std::iter::from_fn(|| try_take(&flood, 10)).collect();
-        let (mut more, mut newcomer) = (pin!(flood.take(10)), pin!(quiet.take(10)));
+        let mut more = pin!(flood.take(10));
+        let mut newcomer = pin!(quiet.take(10));
         assert!(poll!(&mut more).is_pending() && poll!(&mut newcomer).is_pending());
         held.pop();
         assert!(poll!(&mut newcomer).is_ready() && poll!(&mut more).is_pending());
@@ -325,7 +329,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn cancelled_requests_leave_nothing_behind() {
         let (_, tenant, _) = budget();
-        let (budget, held) = (tenant.0.budget.clone(), try_take(&tenant, 100));
+        let budget = tenant.0.budget.clone();
+        let held = try_take(&tenant, 100);
         assert!(try_take(&tenant, 100).is_none());
         let mut granted_but_not_collected = Box::pin(tenant.take(100));
         assert!(poll!(&mut granted_but_not_collected).is_pending());

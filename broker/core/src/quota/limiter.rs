@@ -154,7 +154,8 @@ impl RateLimiter {
 
     fn new(rate: Rate, now: Mono) -> Self {
         let bucket = |limit: u64| {
-            let (capacity, period) = (limit as f64, f64::from(rate.period_seconds));
+            let capacity = limit as f64;
+            let period = f64::from(rate.period_seconds);
             (limit > 0).then_some(Bucket {
                 per_second: capacity / period,
                 capacity,
@@ -406,7 +407,8 @@ mod tests {
     fn shared_rates(brokers: usize, batch: u64, demand: impl Fn(usize, Duration) -> u64) -> Vec<u64> {
         let mut limiters = vec![limiter(Rate::per_second(10_000, 0)); brokers];
         limiters.iter_mut().for_each(|limiter| limiter.share_between(brokers, ms(0)));
-        let (mut sent, mut due) = (vec![0; brokers], vec![ms(0); brokers]);
+        let mut sent = vec![0; brokers];
+        let mut due = vec![ms(0); brokers];
         for (now, broker) in (0..20_000).flat_map(|now| (0..brokers).map(move |broker| (now, broker))) {
             if let Some(gap) = (batch * 1000).checked_div(demand(broker, ms(now)))
                 && due[broker] <= ms(now)

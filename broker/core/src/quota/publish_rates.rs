@@ -85,7 +85,8 @@ impl PublishRates {
 
     /// Sets the limits. If a rate has changed, the senders that wait are charged again.
     pub(crate) fn configure(&self, own: Option<Rate>, shared: Option<SharedQuotas>) {
-        let (mut state, mut rates) = (self.state.lock(), Rates::default());
+        let mut state = self.state.lock();
+        let mut rates = Rates::default();
         RateLimiter::configure(&mut state.own, own, self.clock.mono());
         state.shared = shared;
         state.each_limiter(|scope, limiter| rates[scope as usize] = Some(limiter.rate()));
@@ -108,15 +109,18 @@ impl PublishRates {
 
     /// The number and the total of the leading entries that may pass together, at least one.
     pub(crate) fn next_turn(&self, entries: impl Iterator<Item = Amount>) -> (usize, Amount) {
-        let (mut allowed, now) = (Amount::UNLIMITED, self.clock.mono());
+        let mut allowed = Amount::UNLIMITED;
+        let now = self.clock.mono();
         self.state.lock().each_limiter(|_, limiter| allowed = allowed.min(limiter.allowance(now)));
-        let (mut count, mut total) = (0, Amount::default());
+        let mut count = 0;
+        let mut total = Amount::default();
         for entry in entries {
             let next = Amount { messages: total.messages + entry.messages, bytes: total.bytes + entry.bytes };
             if count > 0 && next.min(allowed) != next {
                 break;
             }
-            (count, total) = (count + 1, next);
+            count = count + 1;
+            total = next;
         }
         (count, total)
     }
@@ -139,12 +143,16 @@ impl PublishRates {
     }
 
     fn charge(&self, amount: Amount, skips_shared_wait: bool) -> Charge<'_> {
-        let (mut state, now) = (self.state.lock(), self.clock.mono());
-        let (mut wait, mut pause, mut has_overtaken) = (Duration::ZERO, None, false);
+        let mut state = self.state.lock();
+        let now = self.clock.mono();
+        let mut wait = Duration::ZERO;
+        let mut pause = None;
+        let mut has_overtaken = false;
         state.each_limiter(|scope, limiter| {
             let (own, overtakes) =
                 limiter.enqueue(amount, skips_shared_wait && scope != RateScope::Topic, now);
-            (wait, has_overtaken) = (wait.max(own), has_overtaken || overtakes);
+            wait = wait.max(own);
+            has_overtaken = has_overtaken || overtakes;
             if let Some(debt) = limiter.wait_for(0, now)
                 && pause.is_none_or(|(until, _)| now + debt.time > until)
             {

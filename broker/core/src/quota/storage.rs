@@ -370,7 +370,8 @@ mod tests {
 
     #[test]
     fn a_scan_neither_overwrites_a_loaded_topic_nor_restores_a_deleted_one() {
-        let (table, epoch) = (StorageTable::default(), OwnerEpoch(1));
+        let table = StorageTable::default();
+        let epoch = OwnerEpoch(1);
         table.track(&bundle(), epoch, &topic("grown")).set_stored(100);
         let deleted = table.track(&bundle(), epoch, &topic("deleted"));
         deleted.set_stored(20);

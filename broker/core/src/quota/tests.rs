@@ -81,8 +81,8 @@ impl Broker {
 
     /// Creates a second namespace in the tenant, and returns a topic in it.
     async fn other_namespace(&self) -> TopicName {
-        let (namespaces, name) =
-            (self.server.admin.namespaces(), NamespaceName::parse("public/other").unwrap());
+        let namespaces = self.server.admin.namespaces();
+        let name = NamespaceName::parse("public/other").unwrap();
         namespaces.create_namespace(&name, &namespaces.initial_policies()).await.unwrap();
         TopicName::parse("persistent://public/other/t").unwrap()
     }
@@ -140,7 +140,9 @@ impl Broker {
 async fn every_subscription_type_gets_its_messages_in_order_at_the_dispatch_rate() {
     use SubscriptionType::{Exclusive, KeyShared, Shared};
     for kind in [Exclusive, Shared, KeyShared] {
-        let (broker, client, name) = (Broker::start().await, Recorder::new(), topic("t"));
+        let broker = Broker::start().await;
+        let client = Recorder::new();
+        let name = topic("t");
         let cluster = Config::default().cluster;
         broker
             .server
@@ -169,7 +171,8 @@ async fn every_subscription_type_gets_its_messages_in_order_at_the_dispatch_rate
 
 #[tokio::test]
 async fn a_subscription_has_its_own_rate_or_the_default_of_its_topic() {
-    let (broker, name) = (Broker::start().await, topic("t"));
+    let broker = Broker::start().await;
+    let name = topic("t");
     let set = |record: &mut TopicRecord| {
         record.policies.subscription_dispatch_rate = Some(per_second(3));
         let by_bytes = DispatchRate { bytes: 700, ..DispatchRate::UNLIMITED };
@@ -188,7 +191,9 @@ async fn a_subscription_has_its_own_rate_or_the_default_of_its_topic() {
 
 #[tokio::test]
 async fn a_batch_counts_with_all_its_messages_and_is_never_stuck() {
-    let (broker, name, sender) = (Broker::start().await, topic("t"), Recorder::new());
+    let broker = Broker::start().await;
+    let name = topic("t");
+    let sender = Recorder::new();
     broker.set_quota(TenantQuota { dispatch_rate_in_msgs: limit(10), ..TenantQuota::default() }).await;
     let client = broker.consume(&name, "s").await;
     let producer = broker.producer(&name, &sender).await.unwrap();
@@ -247,8 +252,8 @@ async fn a_tenants_publish_rate_covers_its_namespaces_and_no_other_tenant() {
 #[tokio::test]
 async fn the_namespaces_of_a_resource_group_share_its_rates() {
     let broker = Broker::start().await;
-    let (names, records) =
-        ([topic("t"), broker.other_namespace().await], broker.server.admin.namespaces().quotas());
+    let names = [topic("t"), broker.other_namespace().await];
+    let records = broker.server.admin.namespaces().quotas();
     let group =
         ResourceGroup { publish_rate_in_msgs: 10, dispatch_rate_in_msgs: 12, ..ResourceGroup::default() };
     records.update_group("g", |_| Ok(group)).await.unwrap();
@@ -269,8 +274,10 @@ async fn the_namespaces_of_a_resource_group_share_its_rates() {
 
 #[tokio::test]
 async fn a_consumer_that_subscribes_too_often_is_refused_until_the_next_period() {
-    let (broker, client) = (Broker::start().await, Recorder::new());
-    let (cluster, rate) = (Config::default().cluster, SubscribeRate { per_consumer: 2, period_seconds: 30 });
+    let broker = Broker::start().await;
+    let client = Recorder::new();
+    let cluster = Config::default().cluster;
+    let rate = SubscribeRate { per_consumer: 2, period_seconds: 30 };
     broker.server.set_policies(|p| p.cluster_subscribe_rate = [(cluster.clone(), rate)].into()).await;
     let visit = async |id| {
         let consumer =
@@ -286,7 +293,9 @@ async fn a_consumer_that_subscribes_too_often_is_refused_until_the_next_period()
 
 #[tokio::test]
 async fn a_connection_counts_once_and_until_its_last_producer_or_consumer_closes() {
-    let (broker, first, second) = (Broker::start().await, Recorder::new(), Recorder::new());
+    let broker = Broker::start().await;
+    let first = Recorder::new();
+    let second = Recorder::new();
     broker.set_quota(TenantQuota { max_connections: limit(1), ..TenantQuota::default() }).await;
     let producer = broker.producer(&topic("a"), &first).await.unwrap();
     let consumer = broker.subscribe(&topic("b"), first.consumer_spec("s")).await.unwrap();
@@ -305,8 +314,10 @@ async fn a_connection_counts_once_and_until_its_last_producer_or_consumer_closes
 
 #[tokio::test]
 async fn the_topic_quota_counts_partitions_and_all_namespaces() {
-    let (broker, client) = (Broker::start().await, Recorder::new());
-    let (other, namespaces) = (broker.other_namespace().await, broker.server.admin.namespaces());
+    let broker = Broker::start().await;
+    let client = Recorder::new();
+    let other = broker.other_namespace().await;
+    let namespaces = broker.server.admin.namespaces();
     broker.set_quota(TenantQuota { max_topics: limit(3), ..TenantQuota::default() }).await;
     namespaces.create_partitioned(&topic("p"), 2, Default::default()).await.unwrap();
     broker.producer(&other, &client).await.unwrap();
@@ -325,7 +336,9 @@ async fn the_topic_quota_counts_partitions_and_all_namespaces() {
 
 #[tokio::test]
 async fn the_storage_quota_closes_producers_after_their_receipts_and_ends_when_the_backlog_is_consumed() {
-    let (broker, name, sender) = (Broker::start().await, topic("t"), Recorder::new());
+    let broker = Broker::start().await;
+    let name = topic("t");
+    let sender = Recorder::new();
     broker.set_quota(TenantQuota { max_storage_bytes: limit(1000), ..TenantQuota::default() }).await;
     let client = broker.consume(&name, "s").await;
     broker.server.send(&broker.producer(&name, &sender).await.unwrap(), payloads(10)).await;
@@ -338,8 +351,8 @@ async fn the_storage_quota_closes_producers_after_their_receipts_and_ends_when_t
     assert_eq!(broker.snapshot(&name).await.publish_wait(), Some("tenant_storage_quota"));
     broker.advance(0).await;
     assert_eq!((received(&client).len(), broker.usage().await.storage_size), (10, 10 * ENTRY));
-    let (handle, subscription) =
-        (broker.server.admin.topic(&name).await.unwrap(), SubscriptionName::parse("s"));
+    let handle = broker.server.admin.topic(&name).await.unwrap();
+    let subscription = SubscriptionName::parse("s");
     handle.admin(|reply| AdminRequest::Skip(subscription.unwrap(), None, reply)).await.unwrap();
     broker.wait_until_nothing_is_stored().await;
     broker.producer(&name, &sender).await.unwrap();
@@ -347,7 +360,8 @@ async fn the_storage_quota_closes_producers_after_their_receipts_and_ends_when_t
 
 #[tokio::test]
 async fn messages_that_nobody_needs_do_not_fill_the_storage_quota() {
-    let (broker, name) = (Broker::start().await, topic("t"));
+    let broker = Broker::start().await;
+    let name = topic("t");
     broker.set_quota(TenantQuota { max_storage_bytes: limit(10 * ENTRY), ..TenantQuota::default() }).await;
     for _ in 0..3 {
         broker.server.publish(&name, payloads(6)).await;
@@ -357,7 +371,8 @@ async fn messages_that_nobody_needs_do_not_fill_the_storage_quota() {
 
 #[tokio::test]
 async fn usage_counts_traffic_and_topics_that_are_not_loaded() {
-    let (cluster, name) = (TestCluster::new(1), topic("t"));
+    let cluster = TestCluster::new(1);
+    let name = topic("t");
     let broker = Broker::join(&cluster, None).await;
     let _clients = (broker.consume(&name, "a").await, broker.consume(&name, "b").await);
     broker.server.publish(&name, payloads(5)).await;
@@ -378,7 +393,8 @@ async fn usage_counts_traffic_and_topics_that_are_not_loaded() {
 async fn storage_and_connections_on_one_broker_count_on_another() {
     let cluster = TestCluster::new(1);
     let first = Broker::join(&cluster, Some("127.0.0.1:1")).await;
-    let (other, name) = (first.other_namespace().await, topic("t"));
+    let other = first.other_namespace().await;
+    let name = topic("t");
     first
         .set_quota(TenantQuota {
             max_storage_bytes: limit(1000),

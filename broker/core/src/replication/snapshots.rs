@@ -58,7 +58,10 @@ impl Snapshots {
 
     /// Abandons the snapshot in progress, because its markers may be lost, and asks for a new one.
     pub(crate) fn restart(&mut self) {
-        (self.pending, self.failures, self.next_at, self.covered) = (None, 0, None, None);
+        self.pending = None;
+        self.failures = 0;
+        self.next_at = None;
+        self.covered = None;
     }
 
     /// When to call [`Self::start`]; `None` if the topic has not grown since the latest snapshot.
@@ -70,7 +73,8 @@ impl Snapshots {
     pub(crate) fn start(&mut self, clusters: BTreeSet<String>, end: Position, now: Mono) -> String {
         self.failures = if self.pending.is_some() { DOUBLINGS_MAX.min(self.failures + 1) } else { 0 };
         self.next_at = Some(now + TIMEOUT * (1 << self.failures));
-        let (remote, is_last_round) = (BTreeMap::new(), clusters.len() == 1);
+        let remote = BTreeMap::new();
+        let is_last_round = clusters.len() == 1;
         self.pending = Some(Pending { started: now, end, remote, awaited: clusters, is_last_round });
         self.requests += 1;
         self.request_id()
@@ -101,7 +105,8 @@ impl Snapshots {
             return Some(self.request_id());
         }
         let Pending { started, end, remote, .. } = self.pending.take()?;
-        (self.next_at, self.covered) = (Some(started + INTERVAL), Some(end));
+        self.next_at = Some(started + INTERVAL);
+        self.covered = Some(end);
         self.keep(Snapshot {
             number: self.kept.last().map_or(1, |last| last.number + 1),
             start: end,

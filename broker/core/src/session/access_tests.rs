@@ -10,7 +10,8 @@ use geminga_common::names::{SubscriptionName, TopicName};
 use std::sync::Arc;
 
 async fn login(core: &Arc<Core>, role: &str, original: Option<&str>) -> Result<Session, AuthError> {
-    let (credentials, original_principal) = (Credentials::Token(role.into()), original.map(Into::into));
+    let credentials = Credentials::Token(role.into());
+    let original_principal = original.map(Into::into);
     Ok(LoginRequest { credentials, original_principal, client: "test".into() }
         .authenticate(core)
         .await?
@@ -76,8 +77,8 @@ async fn a_consumer_cannot_delete_the_compacted_view() {
 #[tokio::test]
 async fn prefix_mode_limits_a_consumer_to_subscriptions_that_start_with_its_role() {
     let core = secure_core(&TestCluster::new(1), Plugins::default()).await;
-    let (session, topic) =
-        (login(&core, "consumer", None).await.unwrap(), TopicName::parse("own/ns/t").unwrap());
+    let session = login(&core, "consumer", None).await.unwrap();
+    let topic = TopicName::parse("own/ns/t").unwrap();
     let prefix = |policies: &mut Policies| {
         policies.subscription_auth_mode = SubscriptionAuthMode::Prefix;
         Ok(())

@@ -275,7 +275,8 @@ impl Admin {
     /// The namespaces whose preferred zone has no running broker, with that zone.
     #[must_use]
     pub fn zones_without_brokers(&self) -> Vec<(NamespaceName, String)> {
-        let (peers, preferred) = (self.core.peers().all(), self.namespaces().placement().preferred_zones());
+        let peers = self.core.peers().all();
+        let preferred = self.namespaces().placement().preferred_zones();
         let unserved = preferred.iter().filter(|(_, zone)| peers.iter().all(|peer| peer.zone != **zone));
         unserved.map(|(namespace, zone)| (namespace.clone(), zone.clone())).collect()
     }

@@ -33,7 +33,9 @@ pub struct GroupAdmin<'a>(pub(crate) &'a Arc<Core>);
 impl GroupAdmin<'_> {
     /// `None` if the cluster cannot have groups.
     async fn source(self) -> Result<Option<Arc<dyn GroupSource>>, TopicError> {
-        let (registry, topics, now) = (&self.0.groups, &self.0.topics, self.0.clock().mono());
+        let registry = &self.0.groups;
+        let topics = &self.0.topics;
+        let now = self.0.clock().mono();
         let Some(source) = registry.source.get().and_then(Weak::upgrade) else { return Ok(None) };
         let (mut is_used, valid_until) = *registry.is_used.lock();
         is_used = is_used || source.is_active();

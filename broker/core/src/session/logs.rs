@@ -58,7 +58,8 @@ impl Logs<'_> {
     ) -> BoxFuture<'a, Result<Appender, TopicError>> {
         Box::pin(async move {
             self.open(TopicOperation::Produce, name).await?;
-            let (session, name) = (self.0.clone(), name.clone());
+            let session = self.0.clone();
+            let name = name.clone();
             let add =
                 |spec| async move { session.producer(&name, ProducerSpec { is_mirror, ..spec }, None).await };
             let appender = Appender::open(self.0.core.tasks(), client, self.role(), add).await?;
@@ -130,7 +131,8 @@ impl Appender {
         role: Arc<str>,
         add: impl FnOnce(ProducerSpec) -> F,
     ) -> Result<Self, TopicError> {
-        let (events, (reply, added)) = (Arc::new(Events::default()), Reply::channel());
+        let events = Arc::new(Events::default());
+        let (reply, added) = Reply::channel();
         let adding = add(ProducerSpec::new(client, events.clone()));
         tasks.spawn("add producer", OnFailure::Log, async move {
             reply.send(adding.await.map(|producer| Self { producer, role, events }));

@@ -183,7 +183,8 @@ impl Session {
     /// Starts the audit record of an administrative change. `None` if authentication is off.
     #[must_use]
     pub fn audit(&self, request: String) -> Option<AuditedChange> {
-        let (client, principal) = (self.client.clone(), self.principal.clone());
+        let client = self.client.clone();
+        let principal = self.principal.clone();
         self.core.gate.as_ref().map(|_| AuditedChange { client, principal, request, status: None })
     }
 
@@ -266,7 +267,8 @@ impl Session {
     /// Finds the owner of a topic without loading it. Its bundle is assigned to a broker if it has no owner.
     pub async fn lookup(&self, name: &TopicName) -> Result<Owner, TopicError> {
         self.check_topic(TopicOperation::Lookup, name)?;
-        let (topics, started) = (&self.core.topics, self.core.clock().mono());
+        let topics = &self.core.topics;
+        let started = self.core.clock().mono();
         let owner =
             traced(span!("lookup", otel.kind = "server", topic = %name), topics.bundles.owner(name)).await;
         topics.context.metrics.lookups.record(&owner, self.core.clock().mono().saturating_sub(started));

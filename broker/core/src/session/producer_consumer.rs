@@ -66,7 +66,8 @@ impl Producer {
 
     /// Records that a producer that waited has got exclusive access.
     pub fn activate(&mut self, activation: Activation) {
-        (self.topic_epoch, self.last_sequence_id) = (activation.topic_epoch, activation.last_sequence_id);
+        self.topic_epoch = activation.topic_epoch;
+        self.last_sequence_id = activation.last_sequence_id;
         self.is_waiting = false;
     }
 

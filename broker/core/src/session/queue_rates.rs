@@ -25,8 +25,8 @@ impl QueueRate {
     /// The limits on publishing.
     #[must_use]
     pub fn publish(core: &Arc<Core>, topic: &TopicName) -> Self {
-        let (direction, shared) =
-            (Direction::Publish, core.topics.context.quotas.of_namespace(topic.namespace()));
+        let direction = Direction::Publish;
+        let shared = core.topics.context.quotas.of_namespace(topic.namespace());
         Self {
             core: core.clone(),
             topic: topic.clone(),
@@ -58,10 +58,11 @@ impl QueueRate {
                 Some(name) => [policies.rates.dispatch, policies.rates.of_subscription(name)],
             };
             self.own.iter_mut().zip(rates).for_each(|(slot, rate)| RateLimiter::configure(slot, rate, now));
-            (self.shared, self.refresh_at) =
-                (context.quotas.of_namespace(self.topic.namespace()), now + REFRESH_INTERVAL);
+            self.shared = context.quotas.of_namespace(self.topic.namespace());
+            self.refresh_at = now + REFRESH_INTERVAL;
         }
-        let (amount, mut until) = (Amount { messages: 1, bytes: bytes as u64 }, Mono::ZERO);
+        let amount = Amount { messages: 1, bytes: bytes as u64 };
+        let mut until = Mono::ZERO;
         let mut charge = |limiter: &mut RateLimiter| {
             limiter.charge(amount, now);
             until = limiter.wait_for(0, now).map_or(until, |wait| until.max(now + wait.time));

@@ -36,7 +36,8 @@ pub(super) async fn for_producer(
     name: &TopicName,
     schema: Option<&SchemaData>,
 ) -> Result<Option<SchemaVersion>, TopicError> {
-    let (rules, base) = (core.topics.context.policies.resolve(name).schema, name.base());
+    let rules = core.topics.context.policies.resolve(name).schema;
+    let base = name.base();
     if let Some(schema) = schema.filter(|schema| schema.schema_type != SchemaType::AUTO_CONSUME) {
         let version = register(core, &base, schema, rules).await.map_err(TopicError::schema)?;
         history(core, &base).require_copy(version).await.map_err(TopicError::schema)?;
@@ -59,7 +60,8 @@ pub(super) async fn for_consumer(
         return Ok(());
     }
     let is_unused = topic.is_unused().await?;
-    let (rules, base) = (core.topics.context.policies.resolve(topic.name()).schema, topic.name().base());
+    let rules = core.topics.context.policies.resolve(topic.name()).schema;
+    let base = topic.name().base();
     history(core, &base).join(Some(schema)).await.map_err(TopicError::schema)?;
     let checked = match core.schemas.check_consumer(&base, schema, rules.compatibility).await {
         Err(SchemaError::NotFound) if is_unused => register(core, &base, schema, rules).await.map(drop),

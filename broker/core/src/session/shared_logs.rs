@@ -55,7 +55,8 @@ impl Session {
     /// Waits until a topic's readable end differs from `end`. It neither loads the topic nor keeps it loaded.
     /// Returns `false` when this broker does not own the topic, or its namespace is deleted.
     pub async fn changed_since(&self, name: &TopicName, end: u64) -> bool {
-        let (topics, bundles) = (&self.core.topics, &self.core.topics.bundles);
+        let topics = &self.core.topics;
+        let bundles = &self.core.topics.bundles;
         if self.check_topic(TopicOperation::GetStats, name).is_err() {
             return false;
         }
@@ -168,12 +169,14 @@ impl SharedLog {
     /// it is, also because the topic has a size limit.
     #[must_use]
     pub fn chunks(&self, kind: Kind, payload: &Bytes) -> Vec<Bytes> {
-        let (core, config) = (&self.core, self.core.config());
+        let core = &self.core;
+        let config = self.core.config();
         if payload.len() <= config.max_message() || self.session.message_size_max(self.topic.name()).is_some()
         {
             return Vec::new();
         }
-        let (id, formats) = (Rng::from_system().next_u64(), &core.topics.context.formats);
+        let id = Rng::from_system().next_u64();
+        let formats = &core.topics.context.formats;
         formats.split((kind, payload), id, core.clock().wall_ms(), config.max_message() / 2)
     }
 
@@ -199,7 +202,8 @@ impl SharedLog {
 
     /// Like [`Self::appender`], but a batch with a sequence needs [`Appender::index_batches`] first.
     pub async fn unindexed_appender(&self, arrival: Arrival) -> Result<Appender, TopicError> {
-        let (context, name) = (&self.core.topics.context, self.topic.name());
+        let context = &self.core.topics.context;
+        let name = self.topic.name();
         self.session.check_topic(TopicOperation::Produce, name)?;
         let backoff =
             context.disk_full.lock().remaining(name, context.clock.mono(), &*self.core.is_disk_full);
@@ -207,7 +211,8 @@ impl SharedLog {
             return Err(TopicError::DiskFull(remaining));
         }
         schemas::for_producer(&self.core, name, None).await?;
-        let (topic, budget) = (self.topic.clone(), context.quotas.budget_of(name.tenant()));
+        let topic = self.topic.clone();
+        let budget = context.quotas.budget_of(name.tenant());
         let add = |spec| async move {
             let rates = topic.publish_rates();
             match topic.add_producer(ProducerSpec { is_mover: arrival == Arrival::Moved, ..spec }).await? {

@@ -36,7 +36,8 @@ async fn next_position(client: &Recorder) -> Position {
 
 #[tokio::test]
 async fn messages_arrive_in_order_and_acknowledgements_survive_an_unload() {
-    let (server, client) = (TestCluster::new(1).start(Config::default()).await, Recorder::new());
+    let server = TestCluster::new(1).start(Config::default()).await;
+    let client = Recorder::new();
     let consumer = subscribe(&server, &client).await;
     let positions = server.publish(&topic("t"), payloads(4)).await;
     consumer.flow(10);
@@ -53,7 +54,9 @@ async fn messages_arrive_in_order_and_acknowledgements_survive_an_unload() {
 
 #[tokio::test]
 async fn a_reader_resumes_where_it_sought_unless_it_stays_away() {
-    let (cluster, client, name) = (TestCluster::new(1), Recorder::new(), topic("t"));
+    let cluster = TestCluster::new(1);
+    let client = Recorder::new();
+    let name = topic("t");
     let server = cluster.start(Config::default()).await;
     let positions = server.publish(&name, payloads(6)).await;
     let handle = server.admin.topic(&name).await.unwrap();
@@ -125,7 +128,8 @@ async fn a_policy_applies_to_the_next_request() {
 
 #[tokio::test]
 async fn a_partition_follows_the_subscription_creation_policy_of_its_partitioned_topic() {
-    let (server, name) = (TestCluster::new(1).start(Config::default()).await, topic("t"));
+    let server = TestCluster::new(1).start(Config::default()).await;
+    let name = topic("t");
     let namespaces = server.admin.namespaces();
     namespaces.create_partitioned(&name, 2, Default::default()).await.unwrap();
     let forbid = |record: &mut geminga_broker_catalog::TopicRecord| {
@@ -142,11 +146,9 @@ async fn a_partition_follows_the_subscription_creation_policy_of_its_partitioned
 #[tokio::test]
 async fn every_method_asks_the_authorizer_before_it_acts() {
     let core = crate::testing::auth::secure_core(&TestCluster::new(1), Plugins::default()).await;
-    let (session, client, name) = (
-        Session::new(core.clone(), Principal::Role("eve".into()), "test".into()),
-        Recorder::new(),
-        topic("t"),
-    );
+    let session = Session::new(core.clone(), Principal::Role("eve".into()), "test".into());
+    let client = Recorder::new();
+    let name = topic("t");
     let schema = SchemaData {
         schema_type: SchemaType::NONE,
         name: String::new(),

@@ -129,7 +129,9 @@ impl WatchedLogin {
         if login.session.principal() != self.session().principal() {
             return Err(AuthError::Refused(other_role));
         }
-        (self.request, self.expires_ms, self.keys_version) = (request, login.expires_ms, version);
+        self.request = request;
+        self.expires_ms = login.expires_ms;
+        self.keys_version = version;
         Ok(())
     }
 }

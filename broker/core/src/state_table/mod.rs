@@ -128,7 +128,8 @@ impl<C: Coordinator> StateTable<C> {
             scheduled: Notify::new(),
             this: this.clone(),
         });
-        let (timers, stop) = (this.clone(), core.tasks().token());
+        let timers = this.clone();
+        let stop = core.tasks().token();
         core.tasks().spawn("state table deadlines", OnFailure::Log, async move {
             stop.run_until_cancelled(futures::future::join(timers.load_on_time(), timers.follow_deletions()))
                 .await;
@@ -173,7 +174,8 @@ impl<C: Coordinator> StateTable<C> {
                 return Ok(coordinator);
             }
             let (shard, rows) = Shard::load(self.topics.clone(), id.clone(), grant.clone()).await?;
-            let (shard, mut shards) = (Arc::new(shard), self.shards.lock());
+            let shard = Arc::new(shard);
+            let mut shards = self.shards.lock();
             // Of concurrent loads the first wins. It may even have changed the rows and been released by now.
             if shards.live(id).is_some() || shards.last_release >= Some(started + idle_timeout) {
                 continue;
@@ -182,7 +184,8 @@ impl<C: Coordinator> StateTable<C> {
             if let Some(charged) = C::CHARGED {
                 shard.charge(charged);
             }
-            let (coordinator, users) = ((self.start)(shard.clone(), rows)?, Users::new(idle_timeout));
+            let coordinator = (self.start)(shard.clone(), rows)?;
+            let users = Users::new(idle_timeout);
             let held = users.hold(coordinator.clone());
             shards.released.remove(id);
             shards.deadlines.set(id, None);
@@ -215,7 +218,8 @@ impl<C: Coordinator> StateTable<C> {
     }
 
     fn try_release(&self, id: &ShardId) -> Option<()> {
-        let (context, mut shards) = (&self.topics.context, self.shards.lock());
+        let context = &self.topics.context;
+        let mut shards = self.shards.lock();
         // Without the metadata store, the shard might not load again.
         self.topics.storage.lease.held()?;
         let Loaded { shard, coordinator, .. } = shards.live(id).filter(|it| it.users.is_idle())?;
@@ -251,8 +255,8 @@ impl<C: Coordinator> StateTable<C> {
             let Some(grant) = grant else { return };
             if let Err(error) = self.load(&id, grant).await {
                 tracing::debug!(?id, %error, "cannot load a shard for its deadline; retrying");
-                let (retry_ms, mut shards) =
-                    (self.topics.context.clock.wall_ms() + RETRY_MS, self.shards.lock());
+                let retry_ms = self.topics.context.clock.wall_ms() + RETRY_MS;
+                let mut shards = self.shards.lock();
                 shards.deadlines.set(&id, Some(retry_ms));
                 self.scheduled.notify_one();
             }
@@ -262,7 +266,8 @@ impl<C: Coordinator> StateTable<C> {
 
     async fn next_due(&self) -> ShardId {
         loop {
-            let (now_ms, scheduled) = (self.topics.context.clock.wall_ms(), self.scheduled.notified());
+            let now_ms = self.topics.context.clock.wall_ms();
+            let scheduled = self.scheduled.notified();
             let next = self.shards.lock().deadlines.pop(now_ms);
             match next {
                 Ok(id) => return id,

@@ -57,7 +57,8 @@ impl Shard {
             // The previous owner may have written large rows, which this one must be able to write again.
             topics.context.level.refresh(Level::EXTENDED_STATE).await?;
             let (slots, rows) = Slots::load(attachments, &id)?;
-            let (written, ended) = (Notify::new(), topics.context.tasks.token().child_token());
+            let written = Notify::new();
+            let ended = topics.context.tasks.token().child_token();
             Ok((
                 Self {
                     id,
@@ -98,7 +99,8 @@ impl Shard {
         &self,
         changes: Vec<RowChange>,
     ) -> impl Future<Output = Result<(), TopicError>> + Send + use<> {
-        let ((reply, result), mut slots) = (Reply::channel(), self.slots.lock());
+        let (reply, result) = Reply::channel();
+        let mut slots = self.slots.lock();
         let sizes = changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
         if let Some(size) = sizes.max().filter(|size| *size > ROW_BYTES_MAX)
             && !self.topics.context.level.allows(Level::EXTENDED_STATE)

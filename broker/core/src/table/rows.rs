@@ -41,7 +41,8 @@ impl Slots {
     ) -> Result<(Self, Rows), TopicError> {
         let corrupt =
             || TopicError::Persistence(Code::RECORD_UNREADABLE, format!("{owner:?} has a corrupt row"));
-        let (mut slots, mut rows) = (Self::default(), Rows::new());
+        let mut slots = Self::default();
+        let mut rows = Rows::new();
         for (key, stored) in attachments {
             let AttachmentKey::Row(slot) = key else { continue };
             let (key, value) = decode(stored.clone()).ok_or_else(corrupt)?;
@@ -80,7 +81,8 @@ impl Slots {
 }
 
 fn decode(mut stored: Bytes) -> Option<(Bytes, Bytes)> {
-    let (version, length) = (stored.try_get_u8().ok()?, stored.try_get_u32().ok()? as usize);
+    let version = stored.try_get_u8().ok()?;
+    let length = stored.try_get_u32().ok()? as usize;
     (version == VERSION && length <= stored.len()).then(|| (stored.split_to(length), stored))
 }
 

@@ -148,7 +148,8 @@ impl TestCore {
 
     /// Publishes the payloads through a new producer, and returns their positions.
     pub async fn publish(&self, name: &TopicName, payloads: Vec<Bytes>) -> Vec<Position> {
-        let (client, count) = (Recorder::new(), payloads.len());
+        let client = Recorder::new();
+        let count = payloads.len();
         let producer = self.session.producer(name, client.producer_spec(), None).await.unwrap();
         self.send(&producer, payloads).await;
         let mut positions = Vec::new();

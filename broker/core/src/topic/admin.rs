@@ -23,7 +23,8 @@ fn reserved(name: &SubscriptionName) -> TopicError {
 
 impl TopicTask {
     pub(super) fn admin(&mut self, request: AdminRequest) {
-        let (topic, subs) = (&mut self.topic, &mut self.subscriptions);
+        let topic = &mut self.topic;
+        let subs = &mut self.subscriptions;
         match request {
             // The new cursor could outlive a topic that is being deleted.
             AdminRequest::CreateSubscription(.., reply) if topic.closing => {
@@ -147,7 +148,8 @@ impl TopicTask {
         // Refuse new clients from now on, so that no message is confirmed and then deleted.
         self.topic.closing = true;
         self.close_clients(&TopicError::NotReady);
-        let (cursors, id) = (self.subscriptions.cursor_log(), self.topic.log.topic_id());
+        let cursors = self.subscriptions.cursor_log();
+        let id = self.topic.log.topic_id();
         let mailbox = self.mailbox.clone();
         self.topic.spawn(format!("delete {}", self.topic.name), async move {
             mailbox.put(Message::CursorsDeleted(cursors.delete_topic(id).await, reply));
@@ -183,7 +185,8 @@ impl TopicTask {
             }
             subscriptions.push(snapshot);
         }
-        let (ledger, rules) = (topic.log.stats(), &topic.policies.backlog);
+        let ledger = topic.log.stats();
+        let rules = &topic.policies.backlog;
         let mut publishing = self.publisher.snapshot(topic);
         if publishing.last_publish_ms == 0 {
             publishing.last_publish_ms = ledger.last_publish_ms;

@@ -136,7 +136,8 @@ async fn convert_step(
     if sizes.sum::<usize>() < INLINE_BYTES {
         return Ok(convert_now(context, entries, (origin, to), dictionary));
     }
-    let (first, shared) = (entries[0].position, context.clone());
+    let first = entries[0].position;
+    let shared = context.clone();
     let converted =
         context.background.run(async move { convert_now(&shared, entries, (origin, to), dictionary) });
     Box::pin(converted).await.map_err(|_| ReadError::Unavailable(first))
@@ -148,7 +149,8 @@ fn convert_now(
     (origin, to): (Origin, Kind),
     dictionary: Option<Dictionary>,
 ) -> Converted {
-    let (cache, mut bytes) = ((origin == Origin::Log).then_some(&context.conversions), 0);
+    let cache = (origin == Origin::Log).then_some(&context.conversions);
+    let mut bytes = 0;
     let mut out = Converted { entries: Vec::with_capacity(entries.len()), ..Converted::default() };
     for mut read in entries {
         if bytes >= STEP_BYTES {

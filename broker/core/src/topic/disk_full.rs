@@ -90,12 +90,16 @@ mod tests {
 
     #[test]
     fn producers_are_refused_for_a_growing_time_until_a_message_is_stored() {
-        let (mut backoff, full) = (DiskFullBackoff::default(), topic("full"));
-        let (mut now, mut failures, mut logged) = (Mono::ZERO, 0, 0);
+        let mut backoff = DiskFullBackoff::default();
+        let full = topic("full");
+        let mut now = Mono::ZERO;
+        let mut failures = 0;
+        let mut logged = 0;
         while now < Mono::ZERO + Duration::from_secs(60) {
             assert_eq!(backoff.remaining(&full, now, &|| false), None);
             let failure = backoff.failed(&full, now);
-            (failures, logged) = (failures + 1, logged + u32::from(failure.should_log));
+            failures = failures + 1;
+            logged = logged + u32::from(failure.should_log);
             assert_eq!(backoff.remaining(&full, now, &|| false), Some(failure.pause));
             assert_eq!(backoff.remaining(&topic("other"), now, &|| true), None);
             now += failure.pause;
@@ -110,7 +114,8 @@ mod tests {
 
     #[test]
     fn a_topic_without_recent_failures_is_forgotten() {
-        let (mut backoff, full) = (DiskFullBackoff::default(), topic("full"));
+        let mut backoff = DiskFullBackoff::default();
+        let full = topic("full");
         backoff.failed(&full, Mono::ZERO);
         backoff.failed(&topic("other"), Mono::ZERO + FORGOTTEN_AFTER);
         assert!(!backoff.contains(&full));

@@ -48,13 +48,16 @@ pub(crate) async fn close_ledger(handle: &TopicHandle) -> Result<(), TopicError>
 
 /// Reads the head and the body of one chunk.
 pub(crate) async fn chunk(handle: &TopicHandle, read: Read) -> Result<(Chunk, Vec<u8>), TopicError> {
-    let (topic, mut out) = (handle.resume(Message::Reader), Writer::default());
+    let topic = handle.resume(Message::Reader);
+    let mut out = Writer::default();
     let mut chunk = Chunk { start: read.start, end: read.start, ..Chunk::default() };
     if read.is_view {
         chunk.end = view(&topic, read, &mut out).await?.into();
         return Ok((chunk, out.body));
     }
-    let (mut next, end, mut lost) = (read.start.get(), read.end.get(), None::<Range<Position>>);
+    let mut next = read.start.get();
+    let end = read.end.get();
+    let mut lost = None::<Range<Position>>;
     // Lost entries need the entry after them.
     while next < end && (out.body.len() < CHUNK_BYTES || lost.is_some()) {
         let limit = CHUNK_BYTES.saturating_sub(out.body.len());
@@ -109,7 +112,8 @@ fn step(topic: &mut TopicState, read: Read, (from, bytes): (Position, usize), re
         let outcome = ledgers.read(from, ReadLimit { entries, bytes }, ReadClass::CatchUp);
         return topic.after_read(outcome, |result| reply.send(Ok(Step::Read(result))));
     };
-    let (state, from) = (ledgers.state(), ledgers.clamp(from));
+    let state = ledgers.state();
+    let from = ledgers.clamp(from);
     if from >= read.end.get() {
         return reply.send(Ok(Step::Continue(read.end.get())));
     }
@@ -123,7 +127,8 @@ fn step(topic: &mut TopicState, read: Read, (from, bytes): (Position, usize), re
     let segment = state.segment(from.ledger);
     let object = segment.and_then(|it| it.offload.object()).filter(|it| it.store == StoreName::DEFAULT);
     if let Some((segment, object)) = segment.zip(object).filter(|_| from.entry == EntryId(0)) {
-        let (key, state) = (object.key(&cluster, state.topic_id, from.ledger), segment.offload.encode());
+        let key = object.key(&cluster, state.topic_id, from.ledger);
+        let state = segment.offload.encode();
         let ledger = Offloaded { ledger: from.ledger.0, key, state: state.unwrap_or_default() };
         return reply.send(Ok(Step::Offloaded(ledger, Position::new(from.ledger, segment.last().next()))));
     }
@@ -135,7 +140,8 @@ fn step(topic: &mut TopicState, read: Read, (from, bytes): (Position, usize), re
 
 /// Writes empty entries in the place of lost ones, so that `next` keeps its id. The end of a ledger needs none.
 fn fill(out: &mut Writer, lost: Range<Position>, next: &ReadEntry) -> Option<Lost> {
-    let (ids, after) = (lost.start.entry.0..lost.end.entry.0, next.entry.header);
+    let ids = lost.start.entry.0..lost.end.entry.0;
+    let after = next.entry.header;
     if next.position != lost.end {
         return None;
     }
@@ -149,7 +155,8 @@ fn fill(out: &mut Writer, lost: Range<Position>, next: &ReadEntry) -> Option<Los
 }
 
 async fn view(topic: &Resume<()>, read: Read, out: &mut Writer) -> Result<Position, TopicError> {
-    let (ledger, mut next) = (LedgerId(read.start.ledger), EntryId(read.start.entry));
+    let ledger = LedgerId(read.start.ledger);
+    let mut next = EntryId(read.start.entry);
     let find = move |it: &mut ManagedLedger| it.side_reader(ledger);
     let reader = topic.ask(move |topic, reply| reply.send(ledgers_of(topic, read.topic).map(find))).await?;
     let reader = reader.ok_or_else(|| TopicError::Conflict("the topic was compacted again".to_owned()))?;

@@ -48,7 +48,8 @@ impl ListWaits {
             return Some(message);
         };
         self.0 += 1;
-        let ((reply, listed), mailbox) = (Reply::channel(), mailbox.clone());
+        let (reply, listed) = Reply::channel();
+        let mailbox = mailbox.clone();
         topic.when_read(read, reply);
         let is_stats = matches!(&message, Message::Admin(it) if matches!(**it, AdminRequest::Snapshot(_)));
         topic.spawn(format!("ledger list of {}", topic.name), async move {

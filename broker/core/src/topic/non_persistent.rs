@@ -52,7 +52,8 @@ pub(crate) fn new_task(
     let mailbox = TopicMailbox::new();
     let log = MemoryLog::new(mailbox.mailbox.clone(), context.clock.wall_ms());
     let mut task = TopicTask::new(context, name.clone(), mailbox, log, usage, cursors, Default::default());
-    let (namespaces, guard) = (namespaces.clone(), grant.guard.clone());
+    let namespaces = namespaces.clone();
+    let guard = grant.guard.clone();
     task.non_persistent = Some(Box::new(NonPersistent { namespaces, guard, published: 0, free_at: None }));
     task
 }
@@ -86,7 +87,9 @@ pub(super) fn intercept(task: &mut TopicTask, message: Message) -> Option<Messag
                 reply.send(Err(error));
                 return None;
             }
-            (spec.durable, spec.start, spec.rollback_secs) = (false, None, 0);
+            spec.durable = false;
+            spec.start = None;
+            spec.rollback_secs = 0;
             spec.initial = InitialPosition::Latest;
             Some(Message::Subscribe(spec, reply))
         }
@@ -103,7 +106,8 @@ fn check_consumer(task: &TopicTask, spec: &ConsumerSpec) -> Result<(), TopicErro
     if spec.reads_compacted {
         return not_allowed("reading the compacted view");
     }
-    let (subs, limit) = (&task.subscriptions, task.topic.policies.limits.subscriptions);
+    let subs = &task.subscriptions;
+    let limit = task.topic.policies.limits.subscriptions;
     if subs.get(&spec.subscription).is_none() && limit.is_some_and(|max| subs.count() as u64 >= max) {
         let text = "Exceed the maximum number of subscriptions of the topic";
         return Err(TopicError::NotAllowed(text.to_owned()));
@@ -162,8 +166,10 @@ pub(super) fn finish_turn(task: &mut TopicTask, now: Mono) {
 /// Starts to delete the topic, or without `force` to free it. New clients are refused from now on.
 fn delete_record(task: &mut TopicTask, force: bool, reply: Reply<()>) {
     let Some(state) = &task.non_persistent else { return };
-    let (namespaces, guard) = (state.namespaces.clone(), state.guard.clone());
-    let (name, mailbox) = (task.topic.name.clone(), task.mailbox.clone());
+    let namespaces = state.namespaces.clone();
+    let guard = state.guard.clone();
+    let name = task.topic.name.clone();
+    let mailbox = task.mailbox.clone();
     task.topic.closing = true;
     task.topic.spawn(format!("delete {name}"), async move {
         let result = NonPersistentRecords(&namespaces).delete(&name, force, &guard).await;

@@ -43,7 +43,8 @@ impl OffsetReaders {
         read: Amount,
         now: (Mono, u64),
     ) {
-        let (key, traffic) = ((name, client.id()), Meter::new(now.0));
+        let key = (name, client.id());
+        let traffic = Meter::new(now.0);
         let reader = self.0.entry(key).or_insert(OffsetReader {
             client,
             connected_ms: now.1,

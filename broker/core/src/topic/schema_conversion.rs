@@ -39,7 +39,8 @@ pub(super) fn convert(
     dictionary: &Dictionary,
     unknown: &mut BTreeSet<Unknown>,
 ) -> Result<(bytes::Bytes, usize), Opaque> {
-    let (from, target) = (&read.entry.header, formats.of(to)?);
+    let from = &read.entry.header;
+    let target = formats.of(to)?;
     if to == NATIVE && formats.of(from.kind)?.has_schema_ids() {
         let mut remover = HeaderRemover::new(dictionary, unknown);
         let mut encoder = loop {
@@ -60,7 +61,8 @@ pub(super) fn convert(
         && let Some(version) = formats.of(from.kind)?.schema_version(&read.entry.payload)
         && let Ok(Some(header)) = dictionary.header(version).map_err(|it| unknown.insert(it))
     {
-        let (mut encoder, mut buffer) = (target.encoder(from), header.to_vec());
+        let mut encoder = target.encoder(from);
+        let mut buffer = header.to_vec();
         formats.decode(read, &mut |record| {
             buffer.truncate(header.len());
             buffer.extend_from_slice(record.value.unwrap_or_default());

@@ -47,8 +47,8 @@ struct Stored {
 
 impl SetAside {
     pub(super) fn decode(bytes: &[u8]) -> Option<Box<Self>> {
-        let (Stored { runs, reason }, mut entries) =
-            (Stored::decode(bytes.strip_prefix(&[1])?).ok()?, Holes::default());
+        let Stored { runs, reason } = Stored::decode(bytes.strip_prefix(&[1])?).ok()?;
+        let mut entries = Holes::default();
         for &[ledger, first, length] in runs.as_chunks().0 {
             let end = u32::try_from(first.checked_add(length)?).ok()?;
             entries.insert_range(LedgerId(ledger), first..end.into());
@@ -118,7 +118,8 @@ pub(super) fn keep(subs: &mut Subscriptions, topic: &mut TopicState, entries: Un
 /// The listed entries that a subscription or a retention still keeps.
 pub(super) fn snapshot(subs: &Subscriptions, topic: &TopicState) -> Option<SetAsideSnapshot> {
     let SetAside { entries, reason, .. } = topic.set_aside.as_deref()?;
-    let (mut kept, is_retained) = (entries.clone(), topic.policies.keeps_entries());
+    let mut kept = entries.clone();
+    let is_retained = topic.policies.keeps_entries();
     kept.remove_below(if is_retained { topic.positions(false).first() } else { subs.lowest_floor()? });
     Some(SetAsideSnapshot { entries: kept.len(), first: kept.first()?, reason: reason.clone() })
 }

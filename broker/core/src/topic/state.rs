@@ -307,7 +307,8 @@ impl TopicState {
         outcome: ReadOutcome,
         then: impl FnOnce(Result<Vec<ReadEntry>, ReadError>) + Send + 'static,
     ) {
-        let (context, name) = (self.context.clone(), self.name.clone());
+        let context = self.context.clone();
+        let name = self.name.clone();
         self.after_read(outcome, move |read| match read {
             Ok(entries) if conversion::is_needed(&entries, NATIVE) => {
                 context.tasks.clone().spawn("conversion", OnFailure::StopProcess, async move {
@@ -350,7 +351,8 @@ impl TopicState {
 
     /// Finds the first entry published at or after a time, or else the end of the log.
     pub(super) fn find_by_time(&mut self, time_ms: u64, reply: Reply<Position>) {
-        let (token, first) = (self.log.find_by_time(time_ms), self.positions(false).first());
+        let token = self.log.find_by_time(time_ms);
+        let first = self.positions(false).first();
         self.searches.insert(token, Reply::new(move |found| reply.send(found.map(|at| first.max(at)))));
     }
 

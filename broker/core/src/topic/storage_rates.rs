@@ -39,7 +39,9 @@ pub(super) struct StorageMeter(Option<Box<Meters>>);
 impl StorageMeter {
     fn meters(&mut self, now: Mono) -> &mut Meters {
         self.0.get_or_insert_with(|| {
-            let (latencies, sizes, reads) = (Meter::new(now), Meter::new(now), Meter::new(now));
+            let latencies = Meter::new(now);
+            let sizes = Meter::new(now);
+            let reads = Meter::new(now);
             Box::new(Meters { latencies, sizes, reads, read_total: 0 })
         })
     }
@@ -54,7 +56,8 @@ impl StorageMeter {
     }
 
     pub(super) fn written(&mut self, entries: u64, latency: Duration, now: Mono) {
-        let (mut counts, micros) = ([0; 11], latency.as_micros() as u64);
+        let mut counts = [0; 11];
+        let micros = latency.as_micros() as u64;
         counts[LATENCY_BOUNDS.partition_point(|bound| *bound < micros)] = entries;
         counts[10] = entries * micros;
         self.meters(now).latencies.add(counts, now);
@@ -86,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_bucket_includes_its_bound_and_an_unused_topic_has_no_rates() {
-        let (mut meter, start) = (StorageMeter::default(), Mono::ZERO);
+        let mut meter = StorageMeter::default();
+        let start = Mono::ZERO;
         meter.set_read_total(0, start);
         assert_eq!(meter.rates(start), None);
         meter.appended([128, 129, 129, (1 << 20) + 2].into_iter(), start);

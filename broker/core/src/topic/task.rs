@@ -231,10 +231,12 @@ impl TopicTask {
     /// Runs until the topic is unloaded or fails. `on_exit` is called before any waiting request is answered.
     /// An idle topic unloads itself if `try_release` returns true.
     pub(crate) async fn run(mut self: Box<Self>, try_release: impl Fn() -> bool, on_exit: impl FnOnce(Exit)) {
-        let (mut batch, mut settled) = (Vec::new(), None);
+        let mut batch = Vec::new();
+        let mut settled = None;
         // Polling the broker's own token, or registering a new timer, would take a global lock in every turn.
         let mut draining = pin!(self.topic.context.draining.child_token().cancelled_owned());
-        let (mut timer, mut timer_at) = (pin!(tokio::time::sleep(Duration::ZERO)), None);
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+        let mut timer_at = None;
         Box::pin(compaction::load_spans(&mut self.topic)).await;
         // Wake the task once, so that it applies retention and offload policies even if no client ever comes.
         self.mailbox.put(Message::PoliciesChanged);
@@ -299,7 +301,8 @@ impl TopicTask {
     }
 
     async fn turn_in_background(mut self: Box<Self>, mut batch: Vec<Message>) -> Result<Box<Self>, Stopped> {
-        let (pool, runtime) = (self.topic.context.background.clone(), tokio::runtime::Handle::current());
+        let pool = self.topic.context.background.clone();
+        let runtime = tokio::runtime::Handle::current();
         let turn = move || {
             // The tasks and timers that the turn starts belong to the broker's runtime.
             let _entered = runtime.enter();
@@ -414,7 +417,8 @@ impl TopicTask {
     }
 
     fn route(&mut self, message: Message) -> Result<(), TopicError> {
-        let (topic, subs) = (&mut self.topic, &mut self.subscriptions);
+        let topic = &mut self.topic;
+        let subs = &mut self.subscriptions;
         match message {
             Message::Publish(publish) => publish_allowed(&mut self.publisher, topic, publish),
             Message::Append(append) => append_batch(&mut self.publisher, topic, *append),
@@ -534,7 +538,8 @@ impl TopicTask {
         non_persistent::finish_turn(self, now);
         subscriptions::finish_turn(&mut self.subscriptions, &self.topic);
         self.list_waits.finish_turn(&self.subscriptions, &mut self.topic);
-        let (producers, consumers) = (self.publisher.producer_count(), self.subscriptions.consumer_count());
+        let producers = self.publisher.producer_count();
+        let consumers = self.subscriptions.consumer_count();
         self.load.update(self.publisher.totals(), self.delivery.totals(), producers, consumers);
         if let Some(ledgers) = self.topic.log.ledgers() {
             self.topic.storage_meter.set_read_total(ledgers.entries_fetched(), now);
@@ -718,7 +723,8 @@ impl TopicTask {
     fn disk_full(&mut self) {
         let name = &self.topic.name;
         let failure = self.topic.context.disk_full.lock().failed(name, self.topic.mono());
-        let (since, pause) = (failure.since, failure.pause);
+        let since = failure.since;
+        let pause = failure.pause;
         if failure.should_log {
             tracing::warn!(
                 topic = %name, ?since, ?pause,

@@ -55,8 +55,8 @@ impl Topology {
             return vec![None; topics.len()];
         };
         let bundles: Vec<Bundle> = topics.iter().map(|topic| boundaries.bundle_of(topic)).collect();
-        let (distinct, deadline) =
-            (bundles.iter().cloned().collect::<HashSet<_>>(), Instant::now() + ASSIGN_TIMEOUT);
+        let distinct = bundles.iter().cloned().collect::<HashSet<_>>();
+        let deadline = Instant::now() + ASSIGN_TIMEOUT;
         let lookups = futures::stream::iter(distinct).map(|bundle| async move {
             let leader = tokio::time::timeout_at(deadline, self.leader(&bundle)).await;
             (bundle, leader.ok().flatten())
@@ -71,12 +71,14 @@ impl Topology {
     }
 
     async fn leader(&self, bundle: &Bundle) -> Option<Leader> {
-        let (bundles, storage) = (&self.core.topics.bundles, &self.core.topics.storage);
+        let bundles = &self.core.topics.bundles;
+        let storage = &self.core.topics.storage;
         let own_id = bundles.ownership.member().id.as_str();
         if let Some(grant) = bundles.ownership.held(bundle) {
             return Some(Leader { broker: own_id.into(), epoch: grant.epoch });
         }
-        let (owners, key) = (&bundles.assignment.owners, storage.keys.owner(bundle));
+        let owners = &bundles.assignment.owners;
+        let key = storage.keys.owner(bundle);
         // A key with this broker's id is from a hand-over in progress or from an earlier process.
         let remote = || {
             let owner = owners.get(&key).filter(|owner| owner.member.id != own_id)?;

@@ -82,10 +82,11 @@ impl<R> Buffer<R> {
         for record in stored {
             match record {
                 (Key::Enrolment(id), Value::Enrolment { owner, enrolled_ms, writes_from }) => {
-                    let (open, first) =
-                        (this.insert(id, owner, enrolled_ms), writes_from.filter(|from| *from < end));
-                    (open.writes_from, open.may_write, open.needs_scan) =
-                        (writes_from, writes_from.is_some(), first.is_some());
+                    let open = this.insert(id, owner, enrolled_ms);
+                    let first = writes_from.filter(|from| *from < end);
+                    open.writes_from = writes_from;
+                    open.may_write = writes_from.is_some();
+                    open.needs_scan = first.is_some();
                     open.needs_scan &= !active(InjectedBug::AbortWithoutScan);
                     open.info.first = first;
                     this.holds.extend(first.map(|first| (first, id)));

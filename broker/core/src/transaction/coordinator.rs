@@ -48,7 +48,8 @@ struct Transaction<R> {
 
 impl<R> Transaction<R> {
     fn new(owner: String, opened_ms: u64, deadline_ms: u64, decision: Option<Outcome>) -> Self {
-        let (participants, waiting) = (BTreeMap::new(), Vec::new());
+        let participants = BTreeMap::new();
+        let waiting = Vec::new();
         Self { owner, opened_ms, deadline_ms, decision, participants, unconfirmed: None, sent_ms: 0, waiting }
     }
 
@@ -57,7 +58,9 @@ impl<R> Transaction<R> {
     }
 
     fn change(&self, number: u64) -> Change {
-        let (owner, opened_ms, deadline_ms) = (self.owner.clone(), self.opened_ms, self.deadline_ms);
+        let owner = self.owner.clone();
+        let opened_ms = self.opened_ms;
+        let deadline_ms = self.deadline_ms;
         let is_committed = self.decision.map(|outcome| outcome == Outcome::Commit);
         (Key::Transaction(number), Some(Value::Transaction { owner, opened_ms, deadline_ms, is_committed }))
     }
@@ -245,7 +248,8 @@ impl<R> Coordinator<R> {
         let Some(outcome) = transaction.decision else { return };
         let topics: BTreeSet<_> =
             transaction.participants.keys().filter_map(|it| TopicName::parse(&it.topic).ok()).collect();
-        (transaction.unconfirmed, transaction.sent_ms) = (Some(topics.len()), now_ms);
+        transaction.unconfirmed = Some(topics.len());
+        transaction.sent_ms = now_ms;
         self.output.now.extend(topics.into_iter().map(|topic| Effect::EndOn(topic, id, outcome)));
         self.finish(number, now_ms);
     }

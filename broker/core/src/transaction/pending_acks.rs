@@ -95,7 +95,8 @@ impl PendingAcks {
     ) {
         let claims = self.by_transaction.entry(id).or_default();
         if is_cumulative {
-            (self.cumulative, claims.cumulative) = (Some(id), Some((position, batch)));
+            self.cumulative = Some(id);
+            claims.cumulative = Some((position, batch));
         } else if let Some(earlier) = claims.individual.get_mut(&position) {
             intersect(&mut earlier.remaining, &batch.remaining);
         } else {
@@ -150,7 +151,8 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_needs_a_new_message_and_none_of_another_transaction() {
-        let (mut pending, acks) = (PendingAcks::default(), AckState::new(Acked::below(at(1))));
+        let mut pending = PendingAcks::default();
+        let acks = AckState::new(Acked::below(at(1)));
         // Transaction, cumulative, entry, batch size, bit set, allowed.
         let script: &[(u64, bool, u64, u32, &[u64], bool)] = &[
             (1, false, 0, 0, &[], false),
@@ -173,10 +175,8 @@ mod tests {
             (4, false, 2, 3, &[0b011], true),
         ];
         for step @ &(number, is_cumulative, entry, size, set, is_allowed) in script {
-            let (id, claim) = (
-                TransactionId { coordinator: 0, number },
-                (at(entry), Batch { size, remaining: set.into() }),
-            );
+            let id = TransactionId { coordinator: 0, number };
+            let claim = (at(entry), Batch { size, remaining: set.into() });
             assert_eq!(pending.allows(id, is_cumulative, &claim, &acks), is_allowed, "{step:?}");
             if is_allowed {
                 pending.insert(id, is_cumulative, claim);

@@ -32,7 +32,8 @@ impl ProducerTransaction {
     /// `None` for the id of another kind of transaction.
     #[must_use]
     pub fn of(id: TransactionId) -> Option<Self> {
-        let (epoch, count) = ((id.number >> COUNT_BITS) as u16, id.number % (1 << COUNT_BITS));
+        let epoch = (id.number >> COUNT_BITS) as u16;
+        let count = id.number % (1 << COUNT_BITS);
         (id.coordinator >= MARK).then_some(Self { producer: id.coordinator & !MARK, epoch, count })
     }
 

@@ -31,8 +31,10 @@ fn only_the_owner_can_extend_or_end_a_transaction() {
 
 #[test]
 fn only_the_owner_can_write_and_only_after_its_enrolment_is_durable() {
-    let (id, end) = (TransactionId { coordinator: 0, number: 1 }, Position::new(LedgerId(1), EntryId(0)));
-    let (mut buffer, refused) = (Buffer::recover(Vec::new(), end), Err(TransactionError::NotFound(id)));
+    let id = TransactionId { coordinator: 0, number: 1 };
+    let end = Position::new(LedgerId(1), EntryId(0));
+    let mut buffer = Buffer::recover(Vec::new(), end);
+    let refused = Err(TransactionError::NotFound(id));
     assert_eq!(buffer.check_write(id, "owner"), refused);
     buffer.handle(BufferRequest::Enrol { id, owner: "owner".into(), writes: true }, (), end, 0);
     assert_eq!(buffer.check_write(id, "owner"), refused);

@@ -99,7 +99,8 @@ impl Queue {
         let mut deliveries = Vec::new();
         self.dispatcher.offer_shares(read, &metas, Some(&shares), next, 0, &mut deliveries);
         for Delivery { index, consumer, .. } in deliveries {
-            let (bits, index) = (wanted[&consumer.0][index as usize], indexes[index as usize]);
+            let bits = wanted[&consumer.0][index as usize];
+            let index = indexes[index as usize];
             assert!(bits != 0 && bits & self.held(index) == 0, "a message has one holder, which accepts it");
             let client = self.clients.get_mut(&consumer.0).unwrap();
             assert!(client.permits > 0);
@@ -146,7 +147,8 @@ impl Queue {
 #[test]
 fn a_consumer_with_permits_gets_every_free_message_that_it_accepts() {
     for seed in 0..50 {
-        let (mut rng, mut queue) = (Rng::seeded(seed), Queue::new());
+        let mut rng = Rng::seeded(seed);
+        let mut queue = Queue::new();
         for _ in 0..400 {
             let key = rng.below(4);
             match rng.below(20) {

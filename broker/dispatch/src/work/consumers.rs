@@ -124,8 +124,8 @@ impl<S> Consumers<S> {
     /// Adds to a consumer's credit.
     pub fn credit(&mut self, id: ConsumerId, messages: u32, bytes: i64) {
         self.update(id, |Consumer { demand, .. }| {
-            (demand.messages, demand.bytes) =
-                (demand.messages.saturating_add(messages), demand.bytes + bytes);
+            demand.messages = demand.messages.saturating_add(messages);
+            demand.bytes = demand.bytes + bytes;
         });
     }
 
@@ -171,7 +171,8 @@ impl<S> Consumers<S> {
         if let Some(&(_, _, id)) = self.available.first() {
             self.update(id, |it| (it.demand, it.served) = (less(it.demand), now));
         } else if let Some(it) = self.polls.front_mut() {
-            (it.demand, it.has_messages) = (less(it.demand), true);
+            it.demand = less(it.demand);
+            it.has_messages = true;
         }
     }
 

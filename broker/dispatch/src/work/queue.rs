@@ -143,7 +143,8 @@ impl<S: Sink> Queue<S> {
 
     /// Adds the next message of the log, unless the queue has it.
     pub fn insert(&mut self, message: Message<S::Content>) {
-        let (index, rank) = (message.index, self.rank(message.attributes));
+        let index = message.index;
+        let rank = self.rank(message.attributes);
         if self.keys.by_index.contains_key(&index)
             || self.attempts.all.get(&index).is_some_and(|it| it.rank.is_some())
         {
@@ -191,7 +192,8 @@ impl<S: Sink> Queue<S> {
     pub fn wanted(&self) -> Vec<u64> {
         if self.wanted == Some(REJECTED) {
             // Hosts read in the order of the log, and only the first message is sure to fit.
-            let (mut last, waiting) = (None, self.rejected.iter().copied().take(WANTED_MAX));
+            let mut last = None;
+            let waiting = self.rejected.iter().copied().take(WANTED_MAX);
             let ascending = waiting.take_while(|index| last.replace(*index) < Some(*index));
             return ascending.filter(|index| self.backlog.cached(*index).is_none()).collect();
         }
@@ -375,7 +377,8 @@ impl<S: Sink> Queue<S> {
                 if it.is_held() { self.fail(index, it, None) } else { self.put(index, it.with(State::Ready)) }
             }
         }
-        (self.expiry_ms, self.run) = (NEVER, None);
+        self.expiry_ms = NEVER;
+        self.run = None;
         let need = (0..STEPS_MAX).find_map(|_| self.step(now_ms, charge).err()).unwrap_or(Need::Turn);
         let is_weighted = matches!(self.policy.priorities, Priorities::Weighted(_));
         let scans_ahead = is_weighted && self.supply.unscanned > 0 && self.deliveries > 0;
@@ -440,7 +443,8 @@ impl<S: Sink> Queue<S> {
         self.wanted = Some(lane);
         let may_hold =
             self.policy.max_held.is_none_or(|max| self.attempts.held < max || self.consumers.is_filling());
-        let (expiry_ms, has_demand) = (self.expiry_of(index)?, self.consumers.has_demand() && may_hold);
+        let expiry_ms = self.expiry_of(index)?;
+        let has_demand = self.consumers.has_demand() && may_hold;
         // A consumer can take a message before it overflows, but a poll finds only the remaining ones.
         let is_taken = self.consumers.has_credit() && !self.supply.is_paused;
         let overflows = self.policy.drops_head && !is_taken && self.exceeds_limit();
@@ -529,7 +533,8 @@ impl<S: Sink> Queue<S> {
 
     fn send_dead_letters(&mut self) -> Option<Need> {
         let sink = self.dead_letters.as_mut()?;
-        let (mut letters, mut need) = (Vec::new(), None);
+        let mut letters = Vec::new();
+        let mut need = None;
         while self.leaving_bytes < DEAD_LETTERS_BYTES_MAX {
             while self.rejected.pop_front_if(|index| self.backlog.lane_of(*index) != Some(REJECTED)).is_some()
             {
@@ -537,7 +542,8 @@ impl<S: Sink> Queue<S> {
             let Some((lane @ Lane::Dying(reason), lowest)) = self.backlog.heads().next() else { break };
             let index = self.rejected.front().copied().filter(|_| lane == REJECTED).unwrap_or(lowest);
             let Some(message) = self.backlog.take(index) else {
-                (self.wanted, need) = (Some(lane), Some(Need::Load));
+                self.wanted = Some(lane);
+                need = Some(Need::Load);
                 break;
             };
             self.backlog.remove(lane, index, None);

@@ -112,7 +112,8 @@ fn weighted_priorities_do_not_starve_older_messages() {
 #[test]
 fn nothing_is_delivered_beyond_the_horizon() {
     let mut host = Host::new(Policy::default(), &[0; 3]);
-    (host.queue.supply.uncertain_below, host.queue.supply.horizon) = (1, Some(2));
+    host.queue.supply.uncertain_below = 1;
+    host.queue.supply.horizon = Some(2);
     host.consume(0, credit(9));
     assert_eq!(Vec::from_iter(host.run().iter().map(|(_, it)| it.is_redelivery)), [true, false]);
     assert_eq!(host.queue.furthest(), 2);
@@ -133,19 +134,19 @@ fn next_of(model: &BTreeMap<u64, Expected>, host: &Host) -> Option<u64> {
 #[test]
 fn the_queue_agrees_with_its_model() {
     for seed in 0..200 {
-        let (mut rng, has_keys) = (Rng::seeded(seed), seed % 2 == 0);
+        let mut rng = Rng::seeded(seed);
+        let has_keys = seed % 2 == 0;
         let priorities = if has_keys { Priorities::Ignored } else { Priorities::Strict(2) };
         let policy = Policy { priorities, max_deliveries: Some(3), ..Policy::default() };
-        let (mut host, mut model) = (Host::new(policy, &[]), BTreeMap::<u64, Expected>::new());
+        let mut host = Host::new(policy, &[]);
+        let mut model = BTreeMap::<u64, Expected>::new();
         for step in 0..300 {
-            let (held, now_ms) = (
-                model
-                    .iter()
-                    .filter(|(_, it)| it.1)
-                    .nth(rng.below(2) as usize)
-                    .map(|(index, it)| (*index, it.0)),
-                host.now_ms,
-            );
+            let held = model
+                .iter()
+                .filter(|(_, it)| it.1)
+                .nth(rng.below(2) as usize)
+                .map(|(index, it)| (*index, it.0));
+            let now_ms = host.now_ms;
             match (rng.below(10), held) {
                 (0 | 1, _) => {
                     host.log.insert(
@@ -204,8 +205,8 @@ fn the_queue_agrees_with_its_model() {
 
 #[test]
 fn dead_letters_keep_the_order_of_their_rejection() {
-    let (mut host, (letters, received)) =
-        (Host::new(Policy::default(), &[0; 5]), std::sync::mpsc::sync_channel(5));
+    let mut host = Host::new(Policy::default(), &[0; 5]);
+    let (letters, received) = std::sync::mpsc::sync_channel(5);
     host.queue.reconfigure(Policy::default(), Some(Box::new(move |batch| letters.send(batch).unwrap())));
     let demand = Demand { messages: 5, bytes: 1000, ..Demand::default() };
     host.queue.consumers.poll((1, 1), demand, 0, Client(1, host.sent.clone()));

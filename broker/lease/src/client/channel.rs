@@ -125,7 +125,8 @@ pub(super) struct Channel(Arc<rpc::Channel<State>>);
 
 impl Channel {
     pub(super) fn new(session: &Session, open: Open, reconnected: Arc<Notify>) -> Self {
-        let (key, window) = (Key::Topic(open.topic.clone()), Window::new(WINDOW_BYTES));
+        let key = Key::Topic(open.topic.clone());
+        let window = Window::new(WINDOW_BYTES);
         Self(Arc::new(rpc::Channel::new(
             session.clone(),
             key,
@@ -140,7 +141,8 @@ impl Channel {
 
     /// Queues a request.
     pub(super) fn call(&self, request: Request) -> Call {
-        let ((reply, answer), is_poll) = (oneshot::channel(), is_poll(&request));
+        let (reply, answer) = oneshot::channel();
+        let is_poll = is_poll(&request);
         let id = self.0.with(|state, requests| state.send(requests, request, Some(reply)));
         Call { answer, open_poll: is_poll.then(|| (self.0.clone(), id)) }
     }

@@ -51,7 +51,8 @@ impl Publisher {
     fn queue(&self, messages: &[Message], options: PublishOptions) -> Result<Call> {
         let core = &self.0.owners.core;
         let entry = Entry::new(messages, options, core.clock().wall_ms())?;
-        let (bytes, limit) = (entry.bytes.len(), core.config().max_message());
+        let bytes = entry.bytes.len();
+        let limit = core.config().max_message();
         let too_large = || format!("{}: {bytes} bytes exceed the limit of {limit}", Code::MESSAGE_TOO_LARGE);
         let refusal = (bytes > limit + METADATA_ALLOWANCE).then(too_large);
         if let Some(reason) = refusal.or_else(|| core.size_limits().refusal(bytes)) {

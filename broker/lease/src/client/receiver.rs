@@ -112,7 +112,8 @@ impl Receiver {
                 self.find_expired();
                 break;
             };
-            let (current, index) = (delivery.receipt, delivery.index);
+            let current = delivery.receipt;
+            let index = delivery.index;
             match self.in_flight.get_mut(&current.id) {
                 None => {
                     self.insert(InFlight {
@@ -209,7 +210,8 @@ impl Receiver {
     /// Waits for messages, and returns all that have arrived and are due. Those that a topic's policy delivers before
     /// their time are released until then. Cancel-safe.
     pub async fn recv_due(&mut self) -> Result<Vec<Delivery>> {
-        let (mut next, mut due) = (Some(self.recv().await?), Vec::new());
+        let mut next = Some(self.recv().await?);
+        let mut due = Vec::new();
         let now_ms = self.subscription.0.owners.core.clock().wall_ms();
         while let Some(event) = next {
             if let Event::Delivery(delivery) = event {

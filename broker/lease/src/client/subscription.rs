@@ -53,7 +53,8 @@ impl Subscription {
         if count == 1 {
             return ask(0, poll.wait).await.map(Response::into_deliveries);
         }
-        let (first, started) = (self.0.partitions.lock().next_turn(), self.0.now());
+        let first = self.0.partitions.lock().next_turn();
+        let started = self.0.now();
         let mut order: Vec<u32> = (0..count).map(|nth| (first + nth) % count).collect();
         for &index in &order {
             if self.0.partitions.lock().get(index).empty_at.is_some_and(|at| started < at + EMPTY_FOR) {
@@ -73,7 +74,8 @@ impl Subscription {
         let mut calls: Vec<Call> = order.iter().map(|index| ask(*index, poll.wait)).collect();
         let (answer, winner, _) = select_all(&mut calls).await;
         calls.remove(winner);
-        let (mut partitions, now) = (self.0.partitions.lock(), self.0.now());
+        let mut partitions = self.0.partitions.lock();
+        let now = self.0.now();
         partitions.get(order.remove(winner)).empty_at = None;
         for (index, call) in order.into_iter().zip(calls) {
             // After a short wait, an answer with messages may still be on its way.

@@ -172,7 +172,8 @@ impl Topic {
     }
 
     fn call(&self, (partition, count): (u32, u32), creation: Creation, request: Request) -> Call {
-        let (topic, origin) = (self.name.clone(), Origin::default());
+        let topic = self.name.clone();
+        let origin = Origin::default();
         let open = Open { topic, partition, origin, creation, role: Role::Administer };
         Partitions::new(&self.owners, self.session.clone(), open, count).get(partition).channel.call(request)
     }
@@ -233,7 +234,8 @@ impl Topic {
         admin: &Admin,
         change: &(dyn Fn(&mut Properties) + Sync),
     ) -> Result<()> {
-        let (namespaces, topic) = (admin.namespaces(), self.name.base());
+        let namespaces = admin.namespaces();
+        let topic = self.name.base();
         let changed = if namespaces.partitioned(&topic).is_some() {
             namespaces.change_partitioned_properties(&topic, change).boxed()
         } else {

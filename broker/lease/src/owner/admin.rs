@@ -89,7 +89,8 @@ async fn cancel_delayed(
 
 async fn stats(topic: &LeasedTopic) -> Result<TopicStats> {
     let snapshot = topic.0.admin(AdminRequest::Snapshot).await?;
-    let (messages, bytes) = (snapshot.publishing.messages_in, snapshot.publishing.bytes_in);
+    let messages = snapshot.publishing.messages_in;
+    let bytes = snapshot.publishing.bytes_in;
     let mut stats = TopicStats { messages, bytes, ..TopicStats::default() };
     for sub in snapshot.user_subscriptions() {
         let of_queue = match topic.count(sub.name.clone()).await {

@@ -119,13 +119,15 @@ fn settle(work: &mut Work<Leasing>, receipt: Receipt, outcome: Outcome) -> bool 
 
 /// A request stays unanswered if the queue ends first. The handle then repeats it on its next link.
 pub(super) fn apply(work: &mut Work<Leasing>, link: u64, request: LeaseRequest, answer: Answer) {
-    let (now_ms, id, ms) =
-        (work.now_ms, answer.id, |time: Duration| time.min(DURATION_MAX).as_millis() as u64);
+    let now_ms = work.now_ms;
+    let id = answer.id;
+    let ms = |time: Duration| time.min(DURATION_MAX).as_millis() as u64;
     let is_recorded =
         answer.is_awaited && matches!(request, LeaseRequest::Extend(..) | LeaseRequest::Release(..));
     let is_done = match request {
         LeaseRequest::Poll(poll) => {
-            let (messages, bytes) = (poll.messages_max, poll.bytes_max.try_into().unwrap_or(i64::MAX));
+            let messages = poll.messages_max;
+            let bytes = poll.bytes_max.try_into().unwrap_or(i64::MAX);
             let demand = Demand { messages, bytes, lease_ms: Some(ms(poll.lease)), ..Demand::default() };
             return work.queue.consumers.poll((link, id), demand, now_ms + ms(poll.wait), answer);
         }

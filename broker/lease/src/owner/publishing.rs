@@ -22,7 +22,8 @@ pub(super) async fn serve(
 ) -> Result<()> {
     let appender = Box::pin(log.unindexed_appender(arrival)).await?;
     let topic = log.leased();
-    let (mut batch, mut is_indexed) = (Vec::new(), false);
+    let mut batch = Vec::new();
+    let mut is_indexed = false;
     loop {
         inbox.take(&mut batch).await;
         if keeps_unclaimed {
@@ -37,7 +38,8 @@ pub(super) async fn serve(
             if entry.sequence.is_some() && !std::mem::replace(&mut is_indexed, true) {
                 appender.index_batches().await?;
             }
-            let (outlet, commands) = (outlet.clone(), commands.clone());
+            let outlet = outlet.clone();
+            let commands = commands.clone();
             let answer = move |result| match result {
                 Ok(Ok(Appended { index, position, .. })) => {
                     outlet.answer(id, Ok(Response::Published(Published { partition, position, index })));

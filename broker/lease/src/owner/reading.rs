@@ -38,8 +38,8 @@ pub(super) async fn serve(
         Some(name) => (log.reader().await?, Some(Logs(session).cursor(&open.topic, name).await?)),
         None => (Logs(session).describe(&open.topic).await?, None),
     };
-    let ((entries, messages, filter, unreported), presence) =
-        (Default::default(), cursor.as_ref().map(|it| it.presence(client)));
+    let (entries, messages, filter, unreported) = Default::default();
+    let presence = cursor.as_ref().map(|it| it.presence(client));
     let mut reading = Reading {
         reader,
         clock,
@@ -53,8 +53,9 @@ pub(super) async fn serve(
         report_at: Instant::now(),
     };
     let (jobs, taken) = mailbox();
+    let read = reading.run(&inbox, &jobs, outlet);
     // A commit waits for a write, which must not hold up the reads.
-    let (read, kept) = (reading.run(&inbox, &jobs, outlet), keep_position(cursor.as_ref(), &taken, outlet));
+    let kept = keep_position(cursor.as_ref(), &taken, outlet);
     tokio::try_join!(read, kept).map(drop)
 }
 
@@ -72,7 +73,8 @@ async fn keep_position(
     jobs: &Inbox<CursorJob>,
     outlet: &Outlet,
 ) -> Result<()> {
-    let (mut batch, mut last_commit) = (Vec::new(), None);
+    let mut batch = Vec::new();
+    let mut last_commit = None;
     loop {
         jobs.take(&mut batch).await;
         for job in batch.drain(..) {
@@ -134,8 +136,9 @@ impl Reading<'_> {
         jobs: &Mailbox<CursorJob>,
         outlet: &Outlet,
     ) -> Result<()> {
-        let (mut batch, mut waiting, mut advance_at) =
-            (Vec::new(), Vec::<(u64, Fetch, Instant)>::new(), Instant::now());
+        let mut batch = Vec::new();
+        let mut waiting = Vec::<(u64, Fetch, Instant)>::new();
+        let mut advance_at = Instant::now();
         loop {
             let report_at = (self.unreported.0 > 0 && !waiting.is_empty()).then_some(self.report_at);
             let deadline = waiting.iter().map(|it| it.2).chain(report_at).min();
@@ -180,7 +183,8 @@ impl Reading<'_> {
     }
 
     async fn find(&self, request: &ReadRequest) -> Result<Response> {
-        let (first, end) = (self.reader.first_index().await?, self.reader.bounds().await?.stable);
+        let first = self.reader.first_index().await?;
+        let end = self.reader.bounds().await?.stable;
         Ok(match *request {
             ReadRequest::IndexAt(ms) => {
                 Response::Number(Some(self.reader.index_stored_at(ms).await?.min(end).max(first)))
@@ -214,10 +218,12 @@ impl Reading<'_> {
             self.filter = fetch.filter.clone().zip(parsed.map_err(TopicError::InvalidFilter)?);
         }
         if self.span.start != fetch.from {
-            (self.messages, self.entries, self.span) =
-                (VecDeque::new(), VecDeque::new(), fetch.from..fetch.from);
+            self.messages = VecDeque::new();
+            self.entries = VecDeque::new();
+            self.span = fetch.from..fetch.from;
         }
-        let (mut taken, mut rejected) = (0, 0);
+        let mut taken = 0;
+        let mut rejected = 0;
         while fetched.deliveries.len() < fetch.messages_max as usize && rejected < REJECTED_BYTES_MAX {
             let Some(next) = self.messages.front() else {
                 if self.refill(fetched.deliveries.is_empty()).await? { continue } else { break }
@@ -272,7 +278,8 @@ impl Reading<'_> {
             prefers_compacted: false,
         };
         let read = self.reader.read(query, NATIVE).await?;
-        (self.entries, self.span.end) = (read.entries.into(), read.next);
+        self.entries = read.entries.into();
+        self.span.end = read.next;
         Ok(!self.span.is_empty())
     }
 }

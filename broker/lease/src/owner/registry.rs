@@ -45,7 +45,8 @@ impl Owners {
         if let Role::Consume(consume) = open.role.clone() {
             return self.attach_consumer(Link { outlet, consume, creation: open.creation }, open);
         }
-        let ((commands, inbox), owners) = (mailbox(), self.clone());
+        let (commands, inbox) = mailbox();
+        let owners = self.clone();
         let sender = commands.clone();
         let serve = async move {
             if let Err(error) = owners.serve_link(&session, &open, (commands, inbox), &outlet).await {
@@ -100,8 +101,11 @@ impl Owners {
     }
 
     fn attach_consumer(self: &Arc<Self>, link: Link, open: Open) -> Sender<Command> {
-        let (id, key) = (self.core.next_id(), (open.topic.clone(), link.consume.options.name.clone()));
-        let (mut running, consume, mut new_inbox) = (self.running.lock(), link.consume.clone(), None);
+        let id = self.core.next_id();
+        let key = (open.topic.clone(), link.consume.options.name.clone());
+        let mut running = self.running.lock();
+        let consume = link.consume.clone();
+        let mut new_inbox = None;
         let create = || {
             let (inputs, inbox) = mailbox();
             new_inbox = Some(inbox);

@@ -64,7 +64,8 @@ impl Task {
             queue.run(|work| engine::shorten(work, EARLIER_HOLDER));
         }
         topic.claim().await?;
-        let ((links, requests, filter), options) = (Default::default(), options.clone());
+        let (links, requests, filter) = Default::default();
+        let options = options.clone();
         Ok(Self {
             topic,
             options,
@@ -86,7 +87,8 @@ impl Task {
     }
 
     async fn serve(&mut self, inbox: &Inbox<Input>) -> Result<()> {
-        let (mut inputs, mut timer) = (Vec::new(), std::pin::pin!(sleep(IDLE_INTERVAL)));
+        let mut inputs = Vec::new();
+        let mut timer = std::pin::pin!(sleep(IDLE_INTERVAL));
         loop {
             tokio::select! {
                 biased;

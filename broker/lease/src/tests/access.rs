@@ -33,7 +33,9 @@ async fn each_operation_needs_its_permission() {
     let cluster = TestCluster::new(1);
     let core = secure_core(&cluster, Plugins::default()).await;
     let leases = Leases::start(&core);
-    let (client, s, position) = (leases.client("", ""), name("s"), Position::new(LedgerId(0), EntryId(0)));
+    let client = leases.client("", "");
+    let s = name("s");
+    let position = Position::new(LedgerId(0), EntryId(0));
     for caller in CALLERS.iter().filter(|caller| caller.proxy.is_none()) {
         let topic = topic_of(&core, &leases, caller.role).await;
         let results = [
@@ -67,7 +69,8 @@ async fn a_revocation_applies_to_open_handles_and_waiting_polls() {
     let leases = Leases::start(&core);
     let client = leases.client("", "");
     let publisher = async |role| topic_of(&core, &leases, role).await.publisher(&client, true).await.unwrap();
-    let (revoked, admin) = (publisher("producer").await, publisher("admin").await);
+    let revoked = publisher("producer").await;
+    let admin = publisher("admin").await;
     let group = topic_of(&core, &leases, "consumer").await.subscription(&client, shared()).await.unwrap();
     let mut poll = Box::pin(group.poll(Poll { wait: LEASE, ..up_to(1) }));
     assert!((&mut poll).now_or_never().is_none());
@@ -114,8 +117,8 @@ async fn the_brokers_own_session_is_confined_to_its_namespace() {
     let cluster = TestCluster::new(1);
     let core = secure_core(&cluster, Plugins::default()).await;
     let client = Leases::start(&core).client("", "");
-    let (session, other) =
-        (Session::internal(&core, own().namespace()), geminga_broker_core::testing::topic("t"));
+    let session = Session::internal(&core, own().namespace());
+    let other = geminga_broker_core::testing::topic("t");
     assert!(session.load_log(&own(), true, client.clone()).await.is_ok());
     let refusal = session.load_log(&other, true, client).await.err().map(LeaseError::from);
     assert!(matches!(refusal, Some(LeaseError::Forbidden(_))));

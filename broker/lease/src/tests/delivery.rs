@@ -112,7 +112,8 @@ async fn a_failed_message_blocks_only_its_key(it: Fixture) {
 }
 
 async fn large_messages_respect_the_byte_limits(it: Fixture) {
-    let (publisher, group) = (it.publisher().await, it.subscription(shared()).await);
+    let publisher = it.publisher().await;
+    let group = it.subscription(shared()).await;
     let publish = |bytes| {
         publisher.publish(
             &[Message { payload: vec![0; bytes].into(), ..message("k:") }],
@@ -156,7 +157,8 @@ async fn deferred_messages_do_not_stall_the_rest(it: Fixture) {
 }
 
 async fn a_busy_partition_does_not_starve_a_new_one(it: Fixture) {
-    let (publisher, group) = (it.publisher().await, it.subscription(shared()).await);
+    let publisher = it.publisher().await;
+    let group = it.subscription(shared()).await;
     it.publish(&["k:busy"; 100].join("+")).await;
     it.owner().admin.namespaces().grow_partitioned(&topic("t"), 4).await.unwrap();
     elapse(1).await;

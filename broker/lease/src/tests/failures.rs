@@ -21,7 +21,8 @@ conformance!(@ only_the_leases_of_receivers_end_with_their_broker: forwarded 1 0
 
 async fn only_the_leases_of_receivers_end_with_their_broker(mut it: Fixture) {
     it.publish("k:received k:polled").await;
-    let (mut receiver, group) = (it.receiver(shared(), 1).await, it.subscription(shared()).await);
+    let mut receiver = it.receiver(shared(), 1).await;
+    let group = it.subscription(shared()).await;
     assert_eq!(words(&receive(&mut receiver).await), "k:received");
     assert_eq!(words(&poll_all(&group, up_to(1)).await), "k:polled");
     it.crash_other().await;
@@ -30,7 +31,8 @@ async fn only_the_leases_of_receivers_end_with_their_broker(mut it: Fixture) {
 }
 
 async fn moves_neither_repeat_nor_reorder_publishes(mut it: Fixture) {
-    let (publisher, mut answers) = (it.publisher().await, Vec::new());
+    let publisher = it.publisher().await;
+    let mut answers = Vec::new();
     for _ in 0..3 {
         let publish = async {
             for _ in 0..300 {
@@ -148,7 +150,8 @@ async fn faults_under_load_lose_nothing(mut it: Fixture) {
         while next != [COUNT / 5; 5] {
             let Event::Delivery(delivery) = receiver.recv().await.unwrap() else { continue };
             let (key, number) = delivery.message.properties[0].1.split_once(':').unwrap();
-            let (next, number) = (&mut next[key.parse::<usize>().unwrap()], number.parse::<u32>().unwrap());
+            let next = &mut next[key.parse::<usize>().unwrap()];
+            let number = number.parse::<u32>().unwrap();
             assert!(number <= *next, "{key}:{number} overtook {next}");
             *next += u32::from(number == *next);
             receiver.queue_ack(delivery.receipt);

@@ -59,7 +59,8 @@ impl Fixture {
     /// Hands all partitions over to the other broker.
     pub(super) async fn move_bundles(&mut self) {
         self.brokers.reverse();
-        let (admin, id) = (&self.owner().admin, &self.brokers[0].0.id);
+        let admin = &self.owner().admin;
+        let id = &self.brokers[0].0.id;
         for name in &self.partitions {
             if admin.owner(name).await.unwrap().id != *id {
                 let bundle = admin.namespaces().boundaries().of(name.namespace()).unwrap().bundle_of(name);
@@ -127,8 +128,8 @@ pub(super) fn shared() -> SubscribeOptions {
 }
 
 pub(super) fn message(word: &str) -> Message {
-    let (key, properties) =
-        (word.split_once(':').map(|(key, _)| key.into()), vec![("word".into(), word.into())]);
+    let key = word.split_once(':').map(|(key, _)| key.into());
+    let properties = vec![("word".into(), word.into())];
     Message { key, properties, payload: word.to_owned().into(), ..Message::default() }
 }
 

@@ -34,7 +34,8 @@ fn the_form_of_a_receipt_is_stable() {
 #[test]
 fn a_compressed_batch_is_decoded() {
     let entry = encode(&batch("k:a+b"), PublishOptions::default(), 0).unwrap();
-    let (parts, mut out) = (parse_payload(entry.payload.into_bytes()).unwrap(), BytesMut::new());
+    let parts = parse_payload(entry.payload.into_bytes()).unwrap();
+    let mut out = BytesMut::new();
     let mut metadata = MessageMetadata::decode(parts.metadata()).unwrap();
     metadata.set_compression(CompressionType::Zstd);
     encode_payload(&metadata, &compress(CompressionType::Zstd as i32, parts.payload()).unwrap(), &mut out);

@@ -282,7 +282,8 @@ impl BlobStore for Azure {
             let below = format!("{}{prefix}", self.prefix);
             // `object_store` omits a blob whose name equals the prefix, so list with a shorter one.
             let shorter = below.strip_suffix(|last| last != '/').unwrap_or(&below);
-            let (mut found, mut options) = (Vec::new(), PaginatedListOptions::default());
+            let mut found = Vec::new();
+            let mut options = PaginatedListOptions::default();
             loop {
                 let page = self.store.list_paginated(Some(shorter), options).await;
                 let page = page.map_err(|error| blob_error(prefix, error))?;

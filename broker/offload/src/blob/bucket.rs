@@ -162,7 +162,8 @@ impl<S: ObjectStore + MultipartStore> BlobStore for Bucket<S> {
 
     fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         async move {
-            let (mut found, mut after) = (Vec::new(), (String::new(), String::new()));
+            let mut found = Vec::new();
+            let mut after = (String::new(), String::new());
             loop {
                 let page = self.uploads_page(prefix, &after).await?;
                 for upload in page.upload {

@@ -36,8 +36,8 @@ impl Checksums {
         let known = self.has_crc.get().copied();
         let uses_crc = call.body.content_length() >= CRC_BYTES_MIN && known != Some(false);
         if uses_crc {
-            let (mut attempt, sum) =
-                (call.clone(), call.body.iter().fold(Crc32c::new(), |sum, it| sum.update(it)));
+            let mut attempt = call.clone();
+            let sum = call.body.iter().fold(Crc32c::new(), |sum, it| sum.update(it));
             attempt.headers.push((CRC_HEADER, BASE64.encode(sum.value().to_be_bytes())));
             match sender.call(attempt).await {
                 Err(failure) if known.is_none() && matches!(failure.status, 400 | 403 | 501) => {}
@@ -73,7 +73,8 @@ impl Checksums {
 
 /// Adds a `Content-MD5` header with the checksum of the request's body.
 async fn add_md5(call: &mut Call<'_>) {
-    let (mut digest, mut since_yield) = (Md5::new(), 0);
+    let mut digest = Md5::new();
+    let mut since_yield = 0;
     for slice in call.body.iter().flat_map(|bytes| bytes.chunks(SLICE_BYTES)) {
         digest.update(slice);
         since_yield += slice.len();
@@ -173,7 +174,8 @@ mod tests {
     #[tokio::test]
     async fn a_bucket_with_object_lock_accepts_every_upload() {
         let locked = Locked(Crc::Refuses, Arc::default());
-        let (bucket, pieces) = (bucket(&locked), || vec![Bytes::from("a"), Bytes::from("bc")]);
+        let bucket = bucket(&locked);
+        let pieces = || vec![Bytes::from("a"), Bytes::from("bc")];
         assert_eq!(bucket.create("k", vec!["abc".into()]).await, Ok(true));
         assert_eq!(bucket.put("k", pieces(), bucket.sender.now_ms() + VALID_MS).await, Ok(()));
         assert_eq!(bucket.part("k", &UploadId("u".into()), 0, pieces()).await.unwrap().0, "tag");
@@ -182,7 +184,8 @@ mod tests {
 
     #[tokio::test]
     async fn large_objects_use_crc32c_only_if_the_store_verifies_it() {
-        let (crc, md5) = ("8DK88w==", "7IeoOJMdTV0ulKBGRHiKVQ==");
+        let crc = "8DK88w==";
+        let md5 = "7IeoOJMdTV0ulKBGRHiKVQ==";
         for (kind, expected) in [
             (Crc::Verifies, vec![crc, crc]),
             (Crc::Ignores, vec![crc, md5]),

@@ -31,7 +31,8 @@ fn keys(listed: &[super::ListedObject]) -> Vec<&str> {
 }
 
 async fn objects_are_kept(blobs: &dyn BlobStore) {
-    let (a, b) = ("c/202611/aa/1/1-000000000000000a", "c/202611/aa/1/2-000000000000000b");
+    let a = "c/202611/aa/1/1-000000000000000a";
+    let b = "c/202611/aa/1/2-000000000000000b";
     let bytes = || vec![Bytes::from_static(b"hello "), Bytes::from_static(b"world")];
     assert!(matches!(blobs.size(a).await, Err(BlobError::NotFound(_))));
     assert!(matches!(blobs.range(a, 0..1).await, Err(BlobError::NotFound(_))));
@@ -67,7 +68,8 @@ enum Second {
 }
 
 async fn uploads_are_completed_or_aborted(blobs: &dyn BlobStore, second: Second) {
-    let (a, b) = ("c/202611/bb/1/1-000000000000000a", "c/202611/bb/1/2-000000000000000b");
+    let a = "c/202611/bb/1/1-000000000000000a";
+    let b = "c/202611/bb/1/2-000000000000000b";
     let part = |byte: u8, bytes: usize| vec![Bytes::from(vec![byte; bytes])];
     let upload = blobs.begin(a, later()).await.unwrap();
     let parts = vec![
@@ -169,10 +171,12 @@ async fn a_directory_conforms() {
 #[allow(clippy::disallowed_methods)] // simulates mounting and unmounting
 async fn a_replaced_directory_is_neither_written_nor_recreated() {
     let parent = tempfile::tempdir().unwrap();
-    let (root, aside) = (parent.path().join("store"), parent.path().join("aside"));
+    let root = parent.path().join("store");
+    let aside = parent.path().join("aside");
     let config = Config { url: format!("file://{}", root.display()), ..Config::default() };
     let blobs = opened(&config);
-    let (id, key) = ("c/geminga.id", "c/202611/dd/1/1-000000000000000a");
+    let id = "c/geminga.id";
+    let key = "c/202611/dd/1/1-000000000000000a";
     let bytes = || vec![Bytes::from_static(b"x")];
     assert!(matches!(blobs.get_small(id).await, Err(BlobError::NotFound(_))));
     assert!(blobs.put(key, bytes(), later()).await.is_err());

@@ -50,7 +50,9 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn open(path: &str, clock: Arc<dyn Clock>) -> Self {
-        let (files, found, uploads) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let files = Mutex::default();
+        let found = Mutex::default();
+        let uploads = Mutex::default();
         Self { files, root: PathBuf::from(path), found, clock, next: AtomicU64::new(0), uploads }
     }
 
@@ -86,7 +88,8 @@ impl Directory {
     /// object, for example after an unmount.
     #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     async fn verified_root(&self, key: &str) -> Result<std::fs::File, BlobError> {
-        let (path, found) = (self.root.clone(), *self.found.lock());
+        let path = self.root.clone();
+        let found = *self.found.lock();
         Self::blocking(key, move || {
             let refused = |what| {
                 std::io::Error::other(format!("{} {what}; is its file system mounted?", path.display()))
@@ -104,7 +107,8 @@ impl Directory {
 
     /// Creates the temporary file of an object, and returns it with its number.
     async fn stage(&self, key: &str, until_ms: u64) -> Result<(u64, StagedFile), BlobError> {
-        let (root, name) = (self.verified_root(key).await?, key.to_owned());
+        let root = self.verified_root(key).await?;
+        let name = key.to_owned();
         if self.clock.wall_ms() > until_ms {
             return Err(expired(key));
         }
@@ -137,9 +141,10 @@ impl BlobStore for Directory {
                 let root = self.root.clone();
                 Self::blocking(key, move || std::fs::create_dir_all(root)).await?;
             }
+            let root = self.verified_root(key).await?;
+            let name = key.to_owned();
             // Other processes may create the same key, so the temporary name is random.
-            let (root, name, number) =
-                (self.verified_root(key).await?, key.to_owned(), Rng::from_system().next_u64());
+            let number = Rng::from_system().next_u64();
             Self::blocking(key, move || {
                 let staged = StagedFile::create(&root, &name, number)?;
                 staged.append(&bytes).and_then(|()| staged.complete_unless_present())
@@ -212,7 +217,8 @@ impl BlobStore for Directory {
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         async move {
             let path = self.files(key).await?.path_to_filesystem(&Path::from(key));
-            let (path, wanted) = (path.map_err(|error| blob_error(key, error))?, range.end - range.start);
+            let path = path.map_err(|error| blob_error(key, error))?;
+            let wanted = range.end - range.start;
             match Self::blocking(key, move || read_range(&path, range)).await? {
                 Some(bytes) if bytes.len() as u64 == wanted => Ok(bytes.into()),
                 Some(_) => Err(BlobError::Truncated(key.to_owned())),
@@ -225,7 +231,8 @@ impl BlobStore for Directory {
     /// Lists incomplete multipart uploads, including this process's, by scanning for their temporary files.
     fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         async move {
-            let (root, below) = (self.root.clone(), prefix.to_owned());
+            let root = self.root.clone();
+            let below = prefix.to_owned();
             Self::blocking(prefix, move || {
                 // Only the directory that contains the prefix needs scanning.
                 let from =

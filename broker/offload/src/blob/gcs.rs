@@ -127,7 +127,8 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods)] // a file of a test
     fn credentials_that_cannot_sign_are_refused() {
-        let (dir, plain) = (tempfile::tempdir().unwrap(), GoogleCloudStorageBuilder::new);
+        let dir = tempfile::tempdir().unwrap();
+        let plain = GoogleCloudStorageBuilder::new;
         let file = dir.path().join("credentials.json");
         let named = plain().with_application_credentials(file.to_str().unwrap());
         assert_eq!(check_can_sign(&plain(), Some(file.clone())), Ok(()), "no file: the machine's account");

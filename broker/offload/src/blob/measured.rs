@@ -21,7 +21,8 @@ pub(crate) struct MeasuredStore {
 impl MeasuredStore {
     /// Starts a call, and returns the function that takes its results. The first result ends its duration.
     fn start(&self, operation: Operation, key: &str) -> impl FnMut(Option<&BlobError>) + Send + use<'_> {
-        let (calls, name) = (&self.calls.0[operation as usize], OPERATIONS[operation as usize]);
+        let calls = &self.calls.0[operation as usize];
+        let name = OPERATIONS[operation as usize];
         let span: Span = geminga_common::span!(
             if trace::has_parent();
             "object_store", otel.name = format!("object_store.{name}"), otel.kind = "client", key
@@ -135,7 +136,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_missing_object_is_no_error_but_a_truncated_one_is() {
-        let (dir, clock) = (tempfile::tempdir().unwrap(), SystemClock::shared());
+        let dir = tempfile::tempdir().unwrap();
+        let clock = SystemClock::shared();
         let inner = Arc::new(Directory::open(dir.path().to_str().unwrap(), clock.clone()));
         let store = MeasuredStore { inner, calls: Arc::default(), clock };
         store.create("a", vec![Bytes::from_static(b"abc")]).await.unwrap();

@@ -122,7 +122,9 @@ impl RequestError {
 impl<'a> Call<'a> {
     /// A request without a body, a query or headers.
     pub(super) fn new(method: Method, key: &'a str, path: Path, until_ms: u64) -> Self {
-        let (query, headers, body) = (Vec::new(), Vec::new(), PutPayload::default());
+        let query = Vec::new();
+        let headers = Vec::new();
+        let body = PutPayload::default();
         Self { key, method, path, query, headers, body, until_ms }
     }
 }
@@ -215,7 +217,8 @@ impl Sender {
         if head.status.is_success() {
             return Ok(Response { headers: head.headers, body });
         }
-        let (status, key) = (head.status.as_u16(), call.key.to_owned());
+        let status = head.status.as_u16();
+        let key = call.key.to_owned();
         let code = code(&body);
         let error = match (status, remedy(&code)) {
             (404, _) => BlobError::NotFound(key),
@@ -363,7 +366,8 @@ mod tests {
             let clock = Arc::new(ManualClock::at_wall_ms(1_000_000));
             let slow = Arc::new(Slow(clock.clone(), Mutex::new((takes, Vec::new()))));
             let http = HttpClient::new(Behind(Duration::ZERO, Arc::default()));
-            let (signer, query) = (slow.clone(), Query::Added);
+            let signer = slow.clone();
+            let query = Query::Added;
             let sender = Sender { signer, http, clock: clock.clone(), query, headers: HeaderMap::new() };
             let until_ms = clock.wall_ms() + 7_200_000;
             let signed =
@@ -378,7 +382,8 @@ mod tests {
     async fn a_request_is_resent_once_its_signature_is_valid_at_the_store() {
         let builder = MicrosoftAzureBuilder::new().with_account("a").with_container_name("c");
         let signer = Arc::new(builder.with_access_key("a2V5").build().unwrap());
-        let (clock, asked) = (SystemClock::shared(), Arc::new(AtomicU64::new(0)));
+        let clock = SystemClock::shared();
+        let asked = Arc::new(AtomicU64::new(0));
         let http = HttpClient::new(Behind(Duration::from_millis(1_500), asked.clone()));
         let sender =
             Sender { signer, http, clock: clock.clone(), query: Query::Added, headers: HeaderMap::new() };

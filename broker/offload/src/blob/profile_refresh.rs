@@ -60,7 +60,9 @@ impl RefreshingCredentials {
     }
 
     async fn reload(&self) {
-        let (reload, current, clock) = (self.reload.clone(), self.current.clone(), self.clock.clone());
+        let reload = self.reload.clone();
+        let current = self.current.clone();
+        let clock = self.clock.clone();
         let reloaded = self.pool.blocking(move || {
             let found = reload();
             current.lock().take(found, clock.mono());
@@ -126,7 +128,8 @@ mod tests {
     #[tokio::test]
     async fn new_keys_are_found_and_bad_files_change_nothing() {
         let file = Arc::new(Mutex::new(Ok(Some("old"))));
-        let (clock, seen) = (Arc::new(ManualClock::at_wall_ms(0)), file.clone());
+        let clock = Arc::new(ManualClock::at_wall_ms(0));
+        let seen = file.clone();
         let reload = move || {
             let found: Result<Option<&str>, String> = seen.lock().clone();
             found.map(|secret| secret.map(|secret| Profile { keys: keys(secret), region: None }))

@@ -10,7 +10,8 @@ use std::ops::Range;
 
 pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
     use object_store::Error as E;
-    let (key, text) = (key.to_owned(), error.to_string());
+    let key = key.to_owned();
+    let text = error.to_string();
     let reason = one_line(&text);
     if let Some(remedy) = code(&text).and_then(remedy) {
         return BlobError::Refused { key, reason: format!("{reason}; {remedy}") };

@@ -331,7 +331,8 @@ impl BlobStore for SimBlobs {
         let read = self.step(key, move |inner| {
             inner.reads.push((owned.clone(), range.clone()));
             let bytes = inner.objects.get(&owned).ok_or_else(|| BlobError::NotFound(owned.clone()))?;
-            let (from, to) = (range.start as usize, range.end as usize);
+            let from = range.start as usize;
+            let to = range.end as usize;
             if to > bytes.len() { Err(BlobError::Truncated(owned)) } else { Ok(bytes.slice(from..to)) }
         });
         Box::pin(async move {
@@ -402,7 +403,8 @@ impl BlobStore for SimBlobs {
         after: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Vec<ListedObject>> {
-        let (below, after) = (prefix.to_owned(), after.map(str::to_owned));
+        let below = prefix.to_owned();
+        let after = after.map(str::to_owned);
         self.step(prefix, move |inner| {
             let wanted =
                 |key: &str| key.starts_with(&below) && after.as_deref().is_none_or(|after| key > after);

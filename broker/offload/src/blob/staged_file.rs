@@ -31,7 +31,9 @@ impl StagedFile {
     }
 
     fn try_create(root: &File, key: &str, number: u64) -> Result<Self> {
-        let (mut directories, mut parent, mut path) = (Vec::new(), root.try_clone()?, key.split('/'));
+        let mut directories = Vec::new();
+        let mut parent = root.try_clone()?;
+        let mut path = key.split('/');
         let name = path.next_back().unwrap_or_default().to_owned();
         for child in path {
             match mkdirat(&parent, child, Mode::from_raw_mode(0o777)) {
@@ -94,7 +96,8 @@ mod tests {
     #[allow(clippy::disallowed_methods)] // files of a test
     fn a_write_stays_in_the_directory_that_was_opened() {
         let top = tempfile::tempdir().unwrap();
-        let (path, moved) = (top.path().join("store"), top.path().join("moved"));
+        let path = top.path().join("store");
+        let moved = top.path().join("moved");
         std::fs::create_dir(&path).unwrap();
         let root = File::open(&path).unwrap();
         std::fs::rename(&path, &moved).unwrap();

@@ -113,7 +113,8 @@ impl Throttle {
         self.rise(now);
         let seen = self.sent.0.max(self.sent.1) as f64 / WINDOW.as_secs_f64();
         self.rate = Some((self.rate.unwrap_or(seen).min(seen) * DECREASE).max(RATE_MIN).max(self.floor));
-        (self.cut, self.raised) = (Some(now), now);
+        self.cut = Some(now);
+        self.raised = now;
     }
 
     fn rise(&mut self, now: Mono) {
@@ -307,7 +308,8 @@ mod tests {
     #[test]
     fn the_rate_has_a_lower_bound() {
         let mut throttle = Throttle::default();
-        let (mut now, mut asked) = (0, 0);
+        let mut now = 0;
+        let mut asked = 0;
         while now < 60_000 {
             now += 1 + throttle.reserve(at(now)).as_millis() as u64;
             throttle.refused(at(now), None);

@@ -79,13 +79,16 @@ pub(super) fn seal(part: PartId, blocks: &[(u32, Bytes)]) -> (AlignedBuf, Extent
     out[8..16].copy_from_slice(&part.0.0.to_le_bytes());
     out[16..24].copy_from_slice(&part.1.to_le_bytes());
     out[24..28].copy_from_slice(&whole.to_le_bytes());
-    let (mut row, mut at, mut header) = (FIXED_LEN, begin, Vec::with_capacity(blocks.len()));
+    let mut row = FIXED_LEN;
+    let mut at = begin;
+    let mut header = Vec::with_capacity(blocks.len());
     for (nth, block) in blocks {
         out[row..row + 4].copy_from_slice(&nth.to_le_bytes());
         out[row + 4..row + 8].copy_from_slice(&(block.len() as u32).to_le_bytes());
         out[at..at + block.len()].copy_from_slice(block);
         header.push((*nth, at as u32, block.len() as u32));
-        (row, at) = (row + ROW_LEN, at + block.len());
+        row = row + ROW_LEN;
+        at = at + block.len();
     }
     let crc = checksum(&out[..begin]);
     out[28..32].copy_from_slice(&crc.to_le_bytes());
@@ -98,16 +101,19 @@ pub(super) fn open(page: &[u8]) -> Option<Extent> {
     if page.len() < FIXED_LEN || page[..4] != EXTENT_MAGIC {
         return None;
     }
-    let (count, whole) = (u32_at(page, 4) as usize, u32_at(page, 24));
+    let count = u32_at(page, 4) as usize;
+    let whole = u32_at(page, 24);
     let begin = FIXED_LEN + ROW_LEN * count;
     // Bounds-check the count before using it to compute the checksum.
     let header = count <= ROWS_MAX && begin <= page.len() && u32_at(page, 28) == checksum(&page[..begin]);
     if !header || count == 0 || !whole.is_multiple_of(PAGE as u32) {
         return None;
     }
-    let (mut at, mut blocks) = (begin as u32, Vec::with_capacity(count));
+    let mut at = begin as u32;
+    let mut blocks = Vec::with_capacity(count);
     for row in page[FIXED_LEN..begin].chunks_exact(ROW_LEN) {
-        let (nth, length) = (u32_at(row, 0), u32_at(row, 4));
+        let nth = u32_at(row, 0);
+        let length = u32_at(row, 4);
         blocks.push((nth, at, length));
         at = at.checked_add(length).filter(|end| *end <= whole)?;
     }

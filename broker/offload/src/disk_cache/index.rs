@@ -152,7 +152,8 @@ mod tests {
 
     /// An index in which file `n` holds block `n`.
     fn index(files: u64) -> CacheIndex {
-        let (mut index, disk) = (CacheIndex::default(), SimDisk::new());
+        let mut index = CacheIndex::default();
+        let disk = SimDisk::new();
         for number in 0..files {
             let path = format!("/{number}");
             index.add(number, disk.open(Path::new(&path), OpenMode::CreateNew).unwrap(), 8192);

@@ -159,7 +159,8 @@ impl DiskCache {
         tasks: TaskGroup,
         pool: LowPriorityPool,
     ) -> io::Result<Self> {
-        let (group, own) = (tasks.clone(), pool.clone());
+        let group = tasks.clone();
+        let own = pool.clone();
         let opened = pool.blocking(move || Self::opened(settings, disk, clock, group, own)).await;
         let (cache, numbers) = opened.map_err(io::Error::other)??;
         let scan = cache.clone();
@@ -273,7 +274,8 @@ impl DiskCache {
         found: Vec<Option<(BlockLocation, Arc<dyn DiskFile>)>>,
         open: impl Fn(usize, Bytes) -> Option<T> + Send + 'static,
     ) -> Option<Vec<Option<T>>> {
-        let (shared, wanted) = (self.0.clone(), wanted.to_vec());
+        let shared = self.0.clone();
+        let wanted = wanted.to_vec();
         let work = move || {
             let each = found.into_iter().zip(&wanted).enumerate();
             each.map(|(at, (found, (nth, length)))| {

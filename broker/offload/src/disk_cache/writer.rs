@@ -107,7 +107,8 @@ impl DiskCache {
                 };
                 offer
             };
-            let (shared, held) = (self.0.clone(), offer.held);
+            let shared = self.0.clone();
+            let held = offer.held;
             let work = move || {
                 shared.write(&mut out, offer);
                 out

@@ -137,7 +137,8 @@ pub fn open(mut block: Bytes) -> Result<Vec<Entry>, FormatError> {
     if head[..4] != MAGIC {
         return Err(FormatError::Magic("a block"));
     }
-    let (stored, plain) = (u32_at(&head, 20) as usize, u32_at(&head, 24) as usize);
+    let stored = u32_at(&head, 20) as usize;
+    let plain = u32_at(&head, 24) as usize;
     if block.len() != stored || plain > BODY_MAX {
         return Err(FormatError::Length("a block"));
     }
@@ -167,7 +168,8 @@ fn split(mut body: Bytes, first: u64, count: u32) -> Result<Vec<Entry>, FormatEr
         if body.len() < ENTRY_OVERHEAD {
             return Err(BAD_LENGTHS);
         }
-        let (length, crc) = (body.get_u32_le() as usize, body.get_u32_le());
+        let length = body.get_u32_le() as usize;
+        let crc = body.get_u32_le();
         let header = body.split_to(ENTRY_HEADER_LEN);
         if body.len() < length {
             return Err(BAD_LENGTHS);

@@ -56,7 +56,8 @@ impl Directory {
     /// If there are no rows.
     #[must_use]
     pub fn seal(&self) -> Bytes {
-        let (first, last) = (self.rows[0], self.rows[self.rows.len() - 1]);
+        let first = self.rows[0];
+        let last = self.rows[self.rows.len() - 1];
         let mut out = BytesMut::with_capacity(FIXED_LEN + ROW_LEN * self.rows.len() + TRAILER_LEN);
         out.put_slice(&DIRECTORY_MAGIC);
         out.put_u16_le(VERSION);
@@ -70,7 +71,8 @@ impl Directory {
             out.put_u32_le(row.shape.footer_crc);
             out.put_u32_le(0);
         }
-        let (length, crc) = (out.len() as u64, crc32c(&out));
+        let length = out.len() as u64;
+        let crc = crc32c(&out);
         let start = out.len();
         out.put_slice(&END_MAGIC);
         out.put_u16_le(VERSION);
@@ -132,7 +134,8 @@ impl Directory {
 
     /// Checks that ledger ids ascend and that the ledgers fill the space before the directory without gaps.
     fn check(&self, end: &CompoundTrailer) -> Result<(), FormatError> {
-        let (mut at, mut last) = (0_u64, None);
+        let mut at = 0_u64;
+        let mut last = None;
         for row in &self.rows {
             let shape = row.shape;
             let fits = shape.footer_offset > HEADER_LEN as u64

@@ -112,7 +112,8 @@ impl Footer {
             out.put_u32_le(row.length);
             out.put_u32_le(row.crc);
         }
-        let (length, crc) = (out.len() as u64, crc32c(&out));
+        let length = out.len() as u64;
+        let crc = crc32c(&out);
         let start = out.len();
         out.put_slice(&TRAILER_MAGIC);
         out.put_u16_le(VERSION);
@@ -145,7 +146,8 @@ impl Footer {
         if version != VERSION {
             return Err(FormatError::Version(version));
         }
-        let (attributes, rows) = (u32_at(bytes, 8) as usize, u32_at(bytes, 12) as usize);
+        let attributes = u32_at(bytes, 8) as usize;
+        let rows = u32_at(bytes, 12) as usize;
         let wanted = rows.checked_mul(ROW_LEN).and_then(|rows| rows.checked_add(FIXED_LEN + attributes));
         if wanted != Some(bytes.len()) {
             return Err(FormatError::Length("the footer"));

@@ -188,7 +188,8 @@ impl GuardedStore {
                 }
                 (_, _) => {
                     let id = StoreId(u128::from(self.random()) << 64 | u128::from(self.random()));
-                    let (place, made_ms) = (here.clone(), self.clock.wall_ms());
+                    let place = here.clone();
+                    let made_ms = self.clock.wall_ms();
                     let intended = IdentityRecord { id, confirmed: false, place, made_ms };
                     self.record(&record, stored, intended).await?;
                 }

@@ -73,7 +73,8 @@ impl IdentityObject {
             return Err(IdentityDecodeError::Damaged);
         }
         let name = bytes[NAME_AT..].get(..usize::from(number(10)).min(NAME_MAX)).unwrap_or_default();
-        let (mut id, mut made) = ([0; 16], [0; 8]);
+        let mut id = [0; 16];
+        let mut made = [0; 8];
         id.copy_from_slice(&bytes[12..28]);
         made.copy_from_slice(&bytes[28..36]);
         Ok(Self {

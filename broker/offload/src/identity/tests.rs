@@ -96,8 +96,11 @@ fn decide_follows_the_documented_table() {
     let recorded = |confirmed, place: &str| {
         Some(IdentityRecord { id: StoreId(1), confirmed, place: place.into(), made_ms: 0 })
     };
-    let (none, here, there) = (None, recorded(false, "here"), recorded(false, "there"));
-    let (confirmed, moved) = (recorded(true, "here"), recorded(true, "there"));
+    let none = None;
+    let here = recorded(false, "here");
+    let there = recorded(false, "there");
+    let confirmed = recorded(true, "here");
+    let moved = recorded(true, "there");
     let unreadable = InBucket::Unreadable(IdentityDecodeError::Damaged);
     for (recorded, bucket, wanted) in [
         (&none, InBucket::Nothing, "intend"),
@@ -311,7 +314,8 @@ async fn concurrent_claims_confirm_exactly_one_store() {
     for other in [0, 1] {
         for pause in 0..12 {
             let mut world = World::new();
-            let (first, second) = (world.process(0), world.process(other));
+            let first = world.process(0);
+            let second = world.process(other);
             let going = first.put("c/x", vec![], u64::MAX).shared();
             for _ in 0..pause {
                 let _either_way = futures::poll!(going.clone());

@@ -97,7 +97,8 @@ impl Cache {
             Slot::Pending(_, flight) => Some(Found::Pending(flight.clone())),
             Slot::Cached { block, bytes, priority } => {
                 if priority.is_unread() {
-                    (*priority, self.unread_bytes) = (Priority::Cold, self.unread_bytes - *bytes);
+                    *priority = Priority::Cold;
+                    self.unread_bytes = self.unread_bytes - *bytes;
                 } else {
                     *priority = Priority::Hot;
                 }
@@ -170,7 +171,9 @@ impl Cache {
     #[cfg(test)]
     pub(super) fn clear(&mut self) {
         self.slots.retain(|_, slot| matches!(slot, Slot::Pending(..)));
-        (self.bytes, self.unread_bytes, self.order) = (0, 0, VecDeque::new());
+        self.bytes = 0;
+        self.unread_bytes = 0;
+        self.order = VecDeque::new();
     }
 
     fn put(&mut self, key: BlockKey, block: Block) {
@@ -197,7 +200,8 @@ impl Cache {
                     self.order.push_back(oldest);
                 }
                 Some(Slot::Cached { bytes, priority, .. }) => {
-                    let (bytes, priority) = (*bytes, *priority);
+                    let bytes = *bytes;
+                    let priority = *priority;
                     self.left(bytes, priority);
                     self.slots.remove(&oldest);
                 }

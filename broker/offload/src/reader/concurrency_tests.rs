@@ -31,7 +31,9 @@ async fn readers_stay_within_the_in_flight_limit_and_report_waits() {
     let reported_limit = std::sync::atomic::AtomicU64::new(0);
     // Each reader starts at a different MiB and reads sequentially.
     let reads = (0..48).map(|nth| {
-        let (reader, target, reported_limit) = (&reader, rig.target, &reported_limit);
+        let reader = &reader;
+        let target = rig.target;
+        let reported_limit = &reported_limit;
         async move {
             let mut at = nth * 64;
             for _ in 0..4 {
@@ -109,9 +111,11 @@ async fn ten_topics_are_read_by_five_requests_each_with_the_default_memory() {
 async fn small_ledgers_are_fetched_side_by_side_before_their_reader_arrives() {
     // 40 ledgers of a little less than a MiB.
     let rig = rig(60, 16 << 10, 64 << 10, 64 << 20).await;
-    let (size, targets) = (rig.target.object.shape.size, copies(&rig, 40).await);
+    let size = rig.target.object.shape.size;
+    let targets = copies(&rig, 40).await;
     for (nth, target) in targets.iter().enumerate() {
-        let (mut at, next) = (0, &targets[nth + 1..targets.len().min(nth + 9)]);
+        let mut at = 0;
+        let next = &targets[nth + 1..targets.len().min(nth + 9)];
         while at < 60 {
             let ids = EntryId(at)..=EntryId(59);
             let read = rig.reader.read(*target, ids, 1 << 19, next.to_vec(), |read| read.len() as u64);

@@ -34,7 +34,8 @@ impl ReaderInner {
     /// Reads a ledger's block index from the disk cache and verifies it against the topic's metadata.
     pub(super) async fn index_on_disk(&self, target: &Target) -> Option<Footer> {
         let disk = self.disk.as_ref()?;
-        let (ledger, shape) = (target.ledger, target.object.shape);
+        let ledger = target.ledger;
+        let shape = target.object.shape;
         let length = u32::try_from(shape.size - shape.footer_offset).ok()?;
         let open = move |_, tail: Bytes| verify::footer_of("", ledger, &shape, &tail).ok();
         disk.read(target.object.id(), vec![(INDEX, length)], open).await.pop().flatten()

@@ -32,7 +32,8 @@ fn settings(bytes: u64) -> Settings {
 }
 
 async fn process(blobs: &SimBlobs, disk: impl Drive, bytes: u64) -> Process {
-    let (clock, tasks) = (Arc::new(ManualClock::at_wall_ms(0)), TaskGroup::new());
+    let clock = Arc::new(ManualClock::at_wall_ms(0));
+    let tasks = TaskGroup::new();
     let shared: Arc<dyn Clock> = clock.clone();
     let opened = DiskCache::open(
         settings(bytes),
@@ -92,7 +93,8 @@ fn files(disk: &SimDisk) -> Vec<PathBuf> {
 
 /// A ledger of 10 MiB, and a disk on which all of it is cached.
 async fn filled() -> (Rig, SimDisk) {
-    let (rig, disk) = (rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await, SimDisk::new());
+    let rig = rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await;
+    let disk = SimDisk::new();
     let process = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     assert!(process.read_all(rig.target, ENTRIES, SIZE).await > 0);
     let stats = process.disk();
@@ -117,7 +119,8 @@ async fn cached_blocks_need_no_requests_after_a_restart() {
 
 #[tokio::test]
 async fn a_small_ledger_is_cached_with_its_index() {
-    let (rig, disk) = (rig(10, 100, 200, 16 << 20).await, SimDisk::new());
+    let rig = rig(10, 100, 200, 16 << 20).await;
+    let disk = SimDisk::new();
     let first = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     assert_eq!(first.read_all(rig.target, 10, 100).await, 1);
     let next = process(&rig.blobs, disk.fork(), 64 * MIB).await;
@@ -254,7 +257,8 @@ async fn writes_pause_on_a_full_or_failing_disk_and_resume() {
         ("create", ErrorKind::ReadOnlyFilesystem, CacheErrorKind::Write),
         ("open", ErrorKind::PermissionDenied, CacheErrorKind::Write),
     ] {
-        let (rig, disk) = (rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await, SimDisk::new());
+        let rig = rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await;
+        let disk = SimDisk::new();
         let broken = Broken::default();
         let process = process(&rig.blobs, Failing(disk.clone(), broken.clone()), 64 * MIB).await;
         *broken.lock() = Some((call, kind));
@@ -296,7 +300,9 @@ async fn reads_pause_on_a_hung_disk() {
     let (rig, disk) = filled().await;
     let before = process(&rig.blobs, disk.fork(), 64 * MIB).await;
     let length = before.reader.footer(rig.target).await.unwrap().rows[7].length;
-    let (broken, tasks, clock) = (Broken::default(), TaskGroup::new(), Arc::new(ManualClock::at_wall_ms(0)));
+    let broken = Broken::default();
+    let tasks = TaskGroup::new();
+    let clock = Arc::new(ManualClock::at_wall_ms(0));
     let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
     let settings = Settings { read_timeout: Duration::from_millis(50), ..settings(64 * MIB) };
     let drive = Arc::new(Failing(disk, broken.clone()));
@@ -326,7 +332,8 @@ async fn reads_pause_on_a_hung_disk() {
 
 #[tokio::test]
 async fn the_size_and_free_space_limits_are_enforced() {
-    let (rig, disk) = (rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await, SimDisk::new());
+    let rig = rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await;
+    let disk = SimDisk::new();
     let small = process(&rig.blobs, disk.clone(), 8 * MIB).await;
     small.read_all(rig.target, ENTRIES, SIZE).await;
     assert!(disk.used() <= 8 * MIB && disk.used() > 3 * MIB, "{} bytes", disk.used());
@@ -387,12 +394,14 @@ async fn bytes_of_another_object_are_never_served() {
 
 #[tokio::test]
 async fn reads_are_correct_after_a_crash_at_any_point() {
-    let (rig, blank) = (rig(64, 4 << 10, 16 << 10, 16 << 20).await, SimDisk::new());
+    let rig = rig(64, 4 << 10, 16 << 10, 16 << 20).await;
+    let blank = SimDisk::new();
     let disk = blank.fork();
     disk.record();
     process(&rig.blobs, disk.clone(), 64 * MIB).await.read_all(rig.target, 64, 4 << 10).await;
     let mut history = disk.history(&blank);
-    let (mut states, mut asked) = (0, 0);
+    let mut states = 0;
+    let mut asked = 0;
     loop {
         for crash in history.crashes(4, states).into_iter().chain([Crash::Kept]) {
             let process = process(&rig.blobs, history.disk(&crash), 64 * MIB).await;
@@ -408,7 +417,8 @@ async fn reads_are_correct_after_a_crash_at_any_point() {
 
 #[tokio::test]
 async fn the_directory_is_locked_and_a_full_queue_drops_writes() {
-    let (rig, disk) = (rig(10, 100, 200, 16 << 20).await, SimDisk::new());
+    let rig = rig(10, 100, 200, 16 << 20).await;
+    let disk = SimDisk::new();
     let process = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     let again = DiskCache::open(
         settings(MIB),

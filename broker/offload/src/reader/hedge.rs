@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn at_most_one_request_in_eight_is_hedged() {
-        let (mut hedge, mut twice) = (seen(), 0);
+        let mut hedge = seen();
+        let mut twice = 0;
         for _ in 0..8_000 {
             hedge.sent();
             twice += u32::from(hedge.should_hedge(Progress { received: 0, left: 1 << 20 }, 1_000 * MS));

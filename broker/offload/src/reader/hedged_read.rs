@@ -178,7 +178,8 @@ impl<'a> Request<'a> {
     fn send(shared: &'a ReaderInner, blobs: &'a dyn BlobStore, key: &'a str, range: Range<u64>) -> Self {
         shared.requests.fetch_add(1, Ordering::Relaxed);
         shared.hedge.lock().sent();
-        let (at, sent) = (range.start, shared.meters.now());
+        let at = range.start;
+        let sent = shared.meters.now();
         Self { pieces: blobs.stream_range(key, range), at, from: at, sent, first_byte: None }
     }
 

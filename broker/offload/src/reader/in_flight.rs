@@ -88,7 +88,8 @@ impl InFlight {
     pub(super) fn new(bytes_max: u64) -> Self {
         let units = u32::try_from(bytes_max / UNIT).unwrap_or(u32::MAX).max(1);
         let small = (units / SMALL_SHARE).max(1);
-        let (large, small) = (Pool::new((units - small).max(1)), Pool::new(small));
+        let large = Pool::new((units - small).max(1));
+        let small = Pool::new(small);
         Self { large, small, waiting: Mutex::default(), waited: AtomicU64::new(0) }
     }
 

@@ -21,7 +21,8 @@ const ESTIMATE_MARGIN: u64 = 704 << 10;
 
 /// Estimates the byte range of an entry's block without the index, assuming entries of equal size.
 fn estimated_range(target: &Target, entry: EntryId) -> Range<u64> {
-    let (begin, end) = (HEADER_LEN as u64, target.object.shape.footer_offset);
+    let begin = HEADER_LEN as u64;
+    let end = target.object.shape.footer_offset;
     let share = entry.0 as f64 / target.entries.max(1) as f64;
     let at = (begin + ((end - begin) as f64 * share) as u64).min(end);
     at.saturating_sub(if entry.0 == 0 { 0 } else { ESTIMATE_MARGIN }).max(begin)
@@ -38,7 +39,8 @@ impl ReaderInner {
     pub(super) async fn load_footer(&self, target: Target) -> Result<Footer, ObjectError> {
         let key = target.object.key(&self.cluster, target.topic, target.ledger);
         let shape = target.object.shape;
-        let (bytes, base) = (shape.size - shape.footer_offset, target.object.base());
+        let bytes = shape.size - shape.footer_offset;
+        let base = target.object.base();
         let _permit = self.in_flight.acquire(target.topic, bytes).await;
         let begun = self.meters.now();
         let tail = self
@@ -68,7 +70,8 @@ impl ReaderInner {
         if target.object.shape.size <= prefetch.whole {
             return self.load_small(target, &key, prefetch).await;
         }
-        let (range, base) = (estimated_range(&target, prefetch.first), target.object.base());
+        let range = estimated_range(&target, prefetch.first);
+        let base = target.object.base();
         let blocks = async {
             let permit = self.acquire_for(target.topic, range.end - range.start, prefetch).await;
             let read = self.bytes(&target, &key, base + range.start..base + range.end).await;
@@ -94,7 +97,8 @@ impl ReaderInner {
 
     /// Fetches a whole ledger, index and blocks, with one request.
     async fn load_small(&self, target: Target, key: &str, prefetch: Prefetch) -> Result<Footer, ObjectError> {
-        let (shape, base) = (target.object.shape, target.object.base());
+        let shape = target.object.shape;
+        let base = target.object.base();
         let _permit = self.acquire_for(target.topic, shape.size, prefetch).await;
         let begun = self.meters.now();
         let read = self.stores.get(target.object.store)?.range(key, base..base + shape.size).await;
@@ -120,7 +124,8 @@ impl ReaderInner {
         (first, rows): (usize, &[Row]),
         index: Option<Bytes>,
     ) {
-        let (mut assembler, mut rest) = (BlockAssembler::new(rows), bytes.clone());
+        let mut assembler = BlockAssembler::new(rows);
+        let mut rest = bytes.clone();
         let mut nth = first;
         while let Some((row, block)) = assembler.cut(&mut rest) {
             let Ok(block) = decode_block(key, block, row) else { return };
@@ -168,7 +173,8 @@ impl ReaderInner {
         pending_fetch: &mut PendingFetch,
     ) -> Result<(), ObjectError> {
         let key = target.object.key(&self.cluster, target.topic, target.ledger);
-        let (span, base) = (verify::span(rows), target.object.base());
+        let span = verify::span(rows);
+        let base = target.object.base();
         let blobs = self.stores.get(target.object.store)?;
         let mut hedged_read =
             HedgedRead::new(self, blobs, target.topic, &key, base + span.start..base + span.end);

@@ -156,7 +156,8 @@ impl Reader {
         meters: Meters,
         disk: Option<DiskCache>,
     ) -> Self {
-        let (cache_bytes, in_flight) = (limits.cache_bytes, InFlight::new(limits.in_flight_bytes));
+        let cache_bytes = limits.cache_bytes;
+        let in_flight = InFlight::new(limits.in_flight_bytes);
         let read_ahead = ReadAhead::new(cache_bytes as u64, in_flight.run_max());
         let shared = ReaderInner {
             stores,
@@ -249,7 +250,8 @@ impl Reader {
         let wanted = self.prepare(target, &footer, (from..to, bytes_max as u64), next);
         let at_once = bytes_max.min(READ_BYTES_MAX as usize);
         let entries = self.entries(target, &footer, (first, last), (wanted.clone(), at_once)).await?;
-        let (object, behind) = (target.object.id(), entries.last().ok_or_else(gone)?.id.next());
+        let object = target.object.id();
+        let behind = entries.last().ok_or_else(gone)?.id.next();
         // The read may have stopped short of `wanted`, so tell read-ahead where the next read will start.
         let ended = footer.block_of(behind).filter(|_| behind.0 < footer.entries).map(|nth| (object, nth));
         let goes_on = ended.or_else(|| next.first().map(|next| (next.object.id(), 0)));
@@ -265,7 +267,8 @@ impl Reader {
         (first, last): (EntryId, EntryId),
         (wanted, bytes_max): (Range<usize>, usize),
     ) -> Result<Vec<Entry>, ObjectError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for nth in wanted {
             let found = self.0.cache.lock().get((target.object.id(), nth));
             let block = match found {
@@ -308,7 +311,8 @@ impl Reader {
             match indexes.known.get(&id) {
                 Some((flight, _)) => flight.clone(),
                 None => {
-                    let (shared, target) = (self.0.clone(), *target);
+                    let shared = self.0.clone();
+                    let target = *target;
                     let load = async move {
                         let footer = match shared.index_on_disk(&target).await {
                             Some(footer) => Ok(footer),

@@ -35,7 +35,9 @@ impl PendingFetch {
         rows: &[Row],
     ) -> (Self, SharedFetch<Block>) {
         let mut cache = shared.cache.lock();
-        let (id, mut promised, mut flight) = (cache.name(), VecDeque::with_capacity(rows.len()), None);
+        let id = cache.name();
+        let mut promised = VecDeque::with_capacity(rows.len());
+        let mut flight = None;
         for (nth, row) in (first..).zip(rows) {
             let (promise, receiver) = oneshot::channel::<Result<Block, ObjectError>>();
             // The sender is dropped only at shutdown.

@@ -25,7 +25,9 @@ impl Reader {
         (asked, bytes_max): (Range<usize>, u64),
         next: &[Target],
     ) -> Range<usize> {
-        let (object, rows, now) = (target.object.id(), &footer.rows, self.0.meters.now());
+        let object = target.object.id();
+        let rows = &footer.rows;
+        let now = self.0.meters.now();
         let _scheduling = self.0.scheduling.lock();
         let window = self.0.read_ahead.lock().take((object, asked.start), bytes_max, now);
         let wanted = asked.start..within(rows, asked, bytes_max.min(READ_BYTES_MAX));
@@ -63,7 +65,8 @@ impl Reader {
         window: Window,
         needed: Option<usize>,
     ) {
-        let (rows, end) = (&footer.rows, blocks.end);
+        let rows = &footer.rows;
+        let end = blocks.end;
         let known = |nth: &usize| self.0.cache.lock().contains((target.object.id(), *nth));
         let Some(first) = blocks.clone().find(|nth| !known(nth)) else { return };
         let left = verify::span(&rows[first..end]);
@@ -100,7 +103,8 @@ impl Reader {
             if window.bytes <= left {
                 return;
             }
-            let (window, size) = (Window { bytes: window.bytes - left, ..window }, next.object.shape.size);
+            let window = Window { bytes: window.bytes - left, ..window };
+            let size = next.object.shape.size;
             left += size;
             let known =
                 self.0.indexes.lock().known.get(&next.object.id()).map(|(flight, _)| flight.peek().cloned());
@@ -146,7 +150,9 @@ impl Reader {
         blocks: Range<usize>,
         permit: Option<Permit>,
     ) -> SharedFetch<Block> {
-        let (shared, target, footer) = (self.0.clone(), *target, footer.clone());
+        let shared = self.0.clone();
+        let target = *target;
+        let footer = footer.clone();
         let (mut pending_fetch, first) =
             PendingFetch::new(&shared, target.object.id(), blocks.start, &footer.rows[blocks.clone()]);
         self.0.tasks.spawn("offloaded read", OnFailure::Log, async move {

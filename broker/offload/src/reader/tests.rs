@@ -91,7 +91,8 @@ impl Rig {
 async fn a_whole_ledger_comes_back_in_few_requests() {
     // 64 MiB in blocks of 64 KiB. The read size doubles, as it does for a topic's reader.
     let rig = rig(4096, 16 << 10, 64 << 10, 256 << 20).await;
-    let (mut next, mut window) = (0, 64 << 10);
+    let mut next = 0;
+    let mut window = 64 << 10;
     while next < 4096 {
         for read in rig.read(next, window).await {
             assert_eq!(read, entry(next, 16 << 10));
@@ -174,7 +175,8 @@ async fn the_cache_keeps_its_budget() {
 
 #[test]
 fn a_block_fetched_again_while_cached_is_counted_once() {
-    let (mut cache, key) = (Cache::new(10_000), (PartId(AttemptId(1), 0), 0));
+    let mut cache = Cache::new(10_000);
+    let key = (PartId(AttemptId(1), 0), 0);
     let block = Arc::new(vec![entry(0, 1000)]);
     let flight = || std::future::ready(Ok(block.clone())).boxed().shared();
     cache.add(key, block.clone());
@@ -241,7 +243,8 @@ async fn a_first_read_anywhere_takes_one_round_trip() {
 #[test]
 fn an_unread_block_survives_faster_readers_for_a_limited_time() {
     let mut cache = Cache::new(20_000);
-    let (slow, fast) = (PartId(AttemptId(1), 0), PartId(AttemptId(2), 0));
+    let slow = PartId(AttemptId(1), 0);
+    let fast = PartId(AttemptId(2), 0);
     let block = || Arc::new(vec![entry(0, 1000)]);
     cache.add((slow, 0), block());
     let mut read = |blocks: std::ops::Range<usize>| {
@@ -373,7 +376,8 @@ async fn slow_requests_are_hedged_without_duplicating_entries() {
             }
         }
     }
-    let (stats, took) = (reader.stats(), begun.elapsed());
+    let stats = reader.stats();
+    let took = begun.elapsed();
     assert!(stats.hedged > 1 && stats.hedged * 6 <= stats.requests, "{stats:?}");
     assert!(took < std::time::Duration::from_secs(10), "{took:?}, {stats:?}");
 }

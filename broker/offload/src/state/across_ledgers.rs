@@ -36,7 +36,8 @@ pub fn plan<'a>(
     changes: &[(LedgerId, Change)],
 ) -> Result<Plan, Refused> {
     let requested: BTreeMap<_, _> = changes.iter().map(|(ledger, change)| (*ledger, change)).collect();
-    let (mut plan, mut shared) = (Plan::default(), BTreeSet::new());
+    let mut plan = Plan::default();
+    let mut shared = BTreeSet::new();
     for (ledger, state) in chain.clone() {
         let Some(change) = requested.get(&ledger) else { continue };
         let step = state.apply(change)?;

@@ -122,13 +122,15 @@ fn change() -> impl Strategy<Value = Change> {
 proptest! {
     #[test]
     fn references_never_become_garbage(changes in proptest::collection::vec(change(), 0..40)) {
-        let (mut state, mut buried) = (OffloadState::Bookies, false);
+        let mut state = OffloadState::Bookies;
+        let mut buried = false;
         for change in changes {
             // Attempt ids are unique, so the current attempt is never prepared again.
             if matches!(&change, Change::Prepare(new) if state.attempt() == Some(new.id)) {
                 continue;
             }
-            let (had_object, had_bookies) = (state.object().copied(), state.on_bookies());
+            let had_object = state.object().copied();
+            let had_bookies = state.on_bookies();
             let Ok(step) = state.apply(&change) else { continue };
             prop_assert!(step.is_safe());
             let kept = had_object.is_none() || step.next.object() == had_object.as_ref();

@@ -94,7 +94,8 @@ impl BlobStore for SwappableStore {
 async fn world(part_bytes: u64, ledgers: u64) -> (World, Arc<SwappableStore>) {
     let mut swappable = None;
     let world = World::over(part_bytes, ledgers, |right, meta| {
-        let (other, plan) = (SimBlobs::default(), Mutex::default());
+        let other = SimBlobs::default();
+        let plan = Mutex::default();
         let store = swappable.insert(Arc::new(SwappableStore { right, other, plan })).clone();
         let place = StoreLocation {
             cluster: "c".to_owned(),
@@ -118,7 +119,8 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, usize, Option<String>
     fault_free.offload_and_release().await;
     assert!(!fault_free.state().on_bookies());
     let requests = swappable.swapped(0..0);
-    let (mut schedules, mut at_once) = (0, 0);
+    let mut schedules = 0;
+    let mut at_once = 0;
     for from in 0..requests {
         for until in from + 1..=requests + 1 {
             let (world, swappable) = world(part_bytes, ledgers).await;

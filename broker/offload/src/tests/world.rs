@@ -68,7 +68,8 @@ impl Handle {
 type Ledgers = BTreeMap<LedgerId, OffloadState>;
 
 fn decoded(record: &Record) -> Ledgers {
-    let (mut rest, mut ledgers) = (&record.value[..], Ledgers::new());
+    let mut rest = &record.value[..];
+    let mut ledgers = Ledgers::new();
     while let Some((head, after)) = rest.split_first_chunk::<9>() {
         let ledger = LedgerId(u64::from_be_bytes(head[..8].try_into().unwrap()));
         let (state, after) = after.split_at(usize::from(head[8]));
@@ -340,7 +341,8 @@ impl World {
             true => Err("the bookie copies were deleted".to_owned()),
             false => Ok(()),
         };
-        let (copies, wrap) = (std::future::ready(copies), (&self.store, &LowPriorityPool::inline()));
+        let copies = std::future::ready(copies);
+        let wrap = (&self.store, &LowPriorityPool::inline());
         let unfinished = Unfinished { topic: TOPIC, attempt, ledgers };
         if let Ok(changes) = unfinished.resolve(wrap, "c", copies, self.clock.wall_ms()).await {
             let _unknown_outcome = handle.change(changes).await;
@@ -353,7 +355,8 @@ impl World {
         let mut ledgers = self.states();
         for (ledger, state) in &mut ledgers {
             let object = *state.object().expect("it was offloaded");
-            let (id, begun_ms) = (object.attempt, object.begun_ms);
+            let id = object.attempt;
+            let begun_ms = object.begun_ms;
             let compound_first = object.part.map(|part| part.first);
             let settled_ms = begun_ms + 1000;
             let attempt = Attempt {
@@ -542,7 +545,8 @@ impl World {
     async fn leave(&self, count: usize) {
         let Some(record) = self.meta.inner.get(RECORD).await.unwrap() else { return };
         let mut ledgers = decoded(&record);
-        let (mut thrown, mut ops) = (Vec::new(), Vec::new());
+        let mut thrown = Vec::new();
+        let mut ops = Vec::new();
         for _ in 0..count {
             let Some((ledger, state)) = ledgers.pop_first() else { break };
             let (garbage, tombstone) = state.remove(self.clock.wall_ms(), 600_000);

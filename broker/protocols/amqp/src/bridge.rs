@@ -24,8 +24,8 @@ pub(crate) async fn to_mqtt(
     payload: &Bytes,
 ) -> Receipt {
     let message = Message::decode(payload).unwrap_or_default();
-    let (properties, text) =
-        (message.parsed_properties(), |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok());
+    let properties = message.parsed_properties();
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
     let headers = properties.headers().iter().filter(|(name, _)| !name.starts_with(b"x-"));
     let correlation =
         properties.headers().get(CORRELATION).map(|it| it.bytes).or(properties.get(Property::CorrelationId));
@@ -51,8 +51,9 @@ pub(crate) async fn to_mqtt(
 
 /// Returns the routing key, and the message, which has only the first 255 bytes of it.
 pub(crate) fn from_mqtt(bridged: &Bridged, arrival_ms: u64) -> (String, Bytes) {
-    let (mut properties, mut headers, key) =
-        (Properties::default(), Vec::new(), bridged.name.replace('/', "."));
+    let mut properties = Properties::default();
+    let mut headers = Vec::new();
+    let key = bridged.name.replace('/', ".");
     let short = |bytes: &&[u8]| bytes.len() <= SHORT_MAX && str::from_utf8(bytes).is_ok();
     for (name, value) in
         bridged.headers.iter().filter(|(name, _)| name.len() <= SHORT_MAX && !matches!(&**name, "CC" | "BCC"))
@@ -66,14 +67,16 @@ pub(crate) fn from_mqtt(bridged: &Bridged, arrival_ms: u64) -> (String, Bytes) {
     if let Some(bytes) = bridged.correlation.as_deref().filter(|it| !short(it)) {
         Value { tag: b'x', bytes }.put_named(&mut headers, CORRELATION);
     }
-    let (mode, ttl) = ([1 + u8::from(bridged.is_persistent)], bridged.ttl_ms.map(|it| it.to_string()));
+    let mode = [1 + u8::from(bridged.is_persistent)];
+    let ttl = bridged.ttl_ms.map(|it| it.to_string());
     properties.set(Property::ContentType, bridged.content_type.as_deref().map(str::as_bytes).filter(short));
     properties.set(Property::CorrelationId, bridged.correlation.as_deref().filter(short));
     properties.set(Property::DeliveryMode, Some(&mode));
     properties.set(Property::Expiration, ttl.as_deref().map(str::as_bytes));
     properties.set(Property::Headers, Some(&headers[..]).filter(|it| !it.is_empty()));
-    let (routing_key, properties, body) =
-        (&key[..key.floor_char_boundary(SHORT_MAX)], &properties.encode(), &bridged.payload);
+    let routing_key = &key[..key.floor_char_boundary(SHORT_MAX)];
+    let properties = &properties.encode();
+    let body = &bridged.payload;
     let payload =
         Message { arrival_ms, exchange: BRIDGE, routing_key, properties, body, ..Message::default() }
             .encode();

@@ -105,12 +105,14 @@ impl Exception {
     }
 
     pub(crate) fn channel_close(&self, (class_id, method_id): (u16, u16)) -> channel::AMQPMethod {
-        let (reply_code, reply_text) = (self.code as u16, self.reply_text());
+        let reply_code = self.code as u16;
+        let reply_text = self.reply_text();
         channel::AMQPMethod::Close(channel::Close { reply_code, reply_text, class_id, method_id })
     }
 
     pub(crate) fn connection_close(&self, (class_id, method_id): (u16, u16)) -> connection::AMQPMethod {
-        let (reply_code, reply_text) = (self.code as u16, self.reply_text());
+        let reply_code = self.code as u16;
+        let reply_text = self.reply_text();
         connection::AMQPMethod::Close(connection::Close { reply_code, reply_text, class_id, method_id })
     }
 }

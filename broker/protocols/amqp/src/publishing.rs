@@ -23,7 +23,8 @@ pub(crate) struct SizeLimit {
 
 impl SizeLimit {
     pub(crate) fn of(core: &Core) -> Self {
-        let (entry, config) = (core.size_limits().announced(core.clock().mono()), core.config());
+        let entry = core.size_limits().announced(core.clock().mono());
+        let config = core.config();
         let may_chunk = !config.is_message_size_explicit
             && entry == config.max_message()
             && core.has_level(Level::EXTENDED_STATE);
@@ -62,7 +63,8 @@ pub(crate) fn find_targets(
     message: &Message<'_>,
     targets: &mut Targets,
 ) -> Result<(), Exception> {
-    let (exchange, properties) = (message.exchange, &message.parsed_properties());
+    let exchange = message.exchange;
+    let properties = &message.parsed_properties();
     access.check_exchange(exchange)?;
     if topology.exchange(exchange)?.declared.internal {
         return Err(ReplyCode::AccessRefused
@@ -85,7 +87,8 @@ pub(crate) fn find_targets(
 /// The payload without the header `BCC`, if it has that. Its keys are stored apart if the cluster level allows that.
 pub(crate) fn hide_bcc(core: &Core, message: &Message<'_>) -> Option<Bytes> {
     let mut properties = message.parsed_properties();
-    let (keys, headers) = (properties.headers().get("BCC")?.bytes, properties.headers().without(&["BCC"]));
+    let keys = properties.headers().get("BCC")?.bytes;
+    let headers = properties.headers().without(&["BCC"]);
     properties.set(Property::Headers, Some(&headers));
     let bcc = core.has_level(Level::EXTENDED_STATE).then_some(keys);
     Some(Message { bcc, properties: &properties.encode(), ..*message }.encode())

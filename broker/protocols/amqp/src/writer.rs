@@ -54,7 +54,8 @@ impl Writer {
     }
 
     pub(crate) fn start_heartbeats(&mut self, timeout: Duration) {
-        (self.ticks, self.sends_heartbeats) = (ticks(timeout / 2), true);
+        self.ticks = ticks(timeout / 2);
+        self.sends_heartbeats = true;
     }
 
     /// Writes some bytes, or waits until a heartbeat may be due. Cancel-safe.

@@ -160,7 +160,8 @@ impl Topics {
         let new = TopicInfo::new(topic, description);
         let unchanged = known
             .filter(|old| (old.id, old.partitions, &old.record) == (new.id, new.partitions, &new.record));
-        let (info, mut by_name) = (unchanged.unwrap_or_else(|| Arc::new(new)), self.by_name.write());
+        let info = unchanged.unwrap_or_else(|| Arc::new(new));
+        let mut by_name = self.by_name.write();
         if by_name.len() == by_name.capacity() {
             // Drop deleted topics before the map grows.
             by_name.retain(|_, (_, info)| self.directory.describe(&info.topic).is_some());
@@ -232,7 +233,8 @@ impl Catalog {
         let directory = Box::pin(self.topology.directory(namespace)).await.map_err(|_| UNAVAILABLE)?;
         let (by_name, by_id, is_used) = Default::default();
         let _learned = self.core.require_level(Level::EXTENDED_STATE, OFFSETS_TOPIC).await;
-        let (core, offsets_topic) = (self.core.clone(), Arc::new(TopicInfo::of_offsets(namespace)));
+        let core = self.core.clone();
+        let offsets_topic = Arc::new(TopicInfo::of_offsets(namespace));
         let topics = Arc::new(Topics {
             namespace: namespace.clone(),
             directory,
@@ -248,7 +250,8 @@ impl Catalog {
     }
 
     fn close_when_idle(&self, namespace: NamespaceName) {
-        let (open, timeout) = (self.namespaces.clone(), self.core.config().idle_timeout());
+        let open = self.namespaces.clone();
+        let timeout = self.core.config().idle_timeout();
         let stop = self.core.tasks().token();
         self.core.tasks().spawn("kafka topic directory", OnFailure::Log, async move {
             while stop.run_until_cancelled(tokio::time::sleep(timeout)).await.is_some() {
@@ -334,7 +337,8 @@ mod tests {
     async fn an_unused_namespace_ends_its_watch_and_misses_no_topic() {
         let mut cluster = Cluster::new().await;
         let server = cluster.add_broker().await.server;
-        let (catalog, namespace) = (Catalog::new(server.core.clone()), NamespaceName::public_default());
+        let catalog = Catalog::new(server.core.clone());
+        let namespace = NamespaceName::public_default();
         let watches = async || {
             server.core.tasks().join(Duration::ZERO).await.iter().filter(|it| it.starts_with("watch")).count()
         };

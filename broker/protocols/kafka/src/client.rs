@@ -36,7 +36,8 @@ impl Pipeline {
     ) -> Result<Pending> {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let client_id = &client_id[..client_id.floor_char_boundary(i16::MAX as usize)];
-        let (id, tags) = (self.correlation_id, usize::from(key.request_header_version(version) >= 2));
+        let id = self.correlation_id;
+        let tags = usize::from(key.request_header_version(version) >= 2);
         let mut head = Vec::with_capacity(16 + client_id.len());
         head.put_u32((10 + client_id.len() + tags + body.len()) as u32);
         [key as i16, version].into_iter().for_each(|field| head.put_i16(field));
@@ -46,7 +47,8 @@ impl Pipeline {
         head.put_bytes(0, tags);
         self.output.write_all_buf(&mut bytes::Buf::chain(&head[..], body)).await?;
         self.output.flush().await?;
-        let (input, has_tags) = (self.input.clone(), key.response_header_version(version) >= 1);
+        let input = self.input.clone();
+        let has_tags = key.response_header_version(version) >= 1;
         Ok(Box::pin(async move { receive(&mut *input.lock().await, id, has_tags).await }))
     }
 }
@@ -56,7 +58,8 @@ async fn receive(input: &mut Input, correlation_id: i32, has_tags: bool) -> Resu
     let mut head = [0; 8];
     input.read_exact(&mut head).await?;
     let mut head = &head[..];
-    let (size, id) = (head.get_u32() as usize, head.get_i32());
+    let size = head.get_u32() as usize;
+    let id = head.get_i32();
     let size =
         size.checked_sub(4).filter(|size| *size <= FRAME_MAX && id == correlation_id).ok_or_else(invalid)?;
     let mut frame = Vec::with_capacity(size);

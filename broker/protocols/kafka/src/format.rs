@@ -103,7 +103,8 @@ impl EntryFormat for KafkaFormat {
         is_kept: &dyn Fn(u32) -> bool,
         _: Removal,
     ) -> Result<Bytes, Opaque> {
-        let (mut body, mut records) = (Vec::new(), 0);
+        let mut body = Vec::new();
+        let mut records = 0;
         let header = for_each(payload, |record, encoded| {
             if is_kept(record.nth) {
                 body.extend_from_slice(encoded);

@@ -49,7 +49,8 @@ impl Metrics {
 
     /// Adds the counters to the process's metrics page until the result is dropped.
     pub(crate) fn register(self: &Arc<Self>, cluster: &str) -> Registration {
-        let (counters, cluster) = (self.clone(), cluster.to_owned());
+        let counters = self.clone();
+        let cluster = cluster.to_owned();
         metrics::register(move |page| counters.add_to(page, &Labels::cluster(&cluster)))
     }
 
@@ -59,8 +60,8 @@ impl Metrics {
         let help = "Kafka connections closed because of a malformed, oversized or unsupported request.";
         page.counter("geminga_kafka_invalid_requests_total", help, labels, read(&self.invalid_requests));
         for &key in &self.served {
-            let (labels, count) =
-                (labels.with("api", format_args!("{key:?}")), read(&self.requests[key as usize]));
+            let labels = labels.with("api", format_args!("{key:?}"));
+            let count = read(&self.requests[key as usize]);
             page.counter("geminga_kafka_requests_total", "Kafka requests received.", &labels, count);
         }
     }

@@ -84,13 +84,17 @@ impl Nodes {
         if membership.in_cluster {
             own.id = retry(|| node_id(&membership, &own.broker)).await;
             let generation = retry(|| register(&membership, &own)).await;
-            let (cache, history, clock) = (registered.clone(), history.clone(), core.clock().clone());
+            let cache = registered.clone();
+            let history = history.clone();
+            let clock = core.clock().clone();
             let update = move || {
                 history.lock().update(cache.collect_under("", |_, node| Some(node.clone())), clock.mono())
             };
             retry(|| registered.start(&membership.metadata, core.tasks(), update.clone())).await;
             update();
-            let (stop, draining, node) = (core.tasks().token(), membership.draining.clone(), own.clone());
+            let stop = core.tasks().token();
+            let draining = membership.draining.clone();
+            let node = own.clone();
             let announce = async move {
                 draining.run_until_cancelled(stay_registered(&membership, &node, generation)).await;
                 let _best_effort = register(&membership, &Node { is_stopping: true, ..node }).await;
@@ -134,7 +138,9 @@ async fn retry<T, E: fmt::Display, F: Future<Output = Result<T, E>>>(attempt: im
 
 /// Finds or allocates the node id of a broker.
 async fn node_id(membership: &Membership, broker: &str) -> Result<i32, NamespaceError> {
-    let (store, keys, key) = (&*membership.metadata, &membership.keys, membership.keys.kafka_node_ids());
+    let store = &*membership.metadata;
+    let keys = &membership.keys;
+    let key = membership.keys.kafka_node_ids();
     loop {
         let (mut brokers, unchanged): (Vec<String>, _) = match store.get(&key).await? {
             Some(found) => (decode(&found.value)?, Compare::ModRevision(key.clone(), found.mod_revision)),
@@ -143,7 +149,8 @@ async fn node_id(membership: &Membership, broker: &str) -> Result<i32, Namespace
         if let Some(id) = brokers.iter().position(|known| known == broker) {
             return Ok(id as i32);
         }
-        let (mut compares, mut id) = (vec![unchanged], brokers.len());
+        let mut compares = vec![unchanged];
+        let mut id = brokers.len();
         if id >= REUSE_IDS_FROM {
             let live = list_all(store, &keys.live_brokers_prefix()).await?;
             let mut live_keys = brokers.iter().map(|known| keys.live_broker(known));
@@ -213,7 +220,8 @@ mod tests {
                 is_stopping,
             })
         };
-        let (mut history, at) = (History::default(), Duration::from_secs);
+        let mut history = History::default();
+        let at = Duration::from_secs;
         history.update(vec![node(0, false), node(1, true)], at(0));
         assert_eq!(history.failed(&[node(0, false)], at(50)), []);
         history.update(Vec::new(), at(100));

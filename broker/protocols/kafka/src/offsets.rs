@@ -51,7 +51,8 @@ async fn open(
 }
 
 pub(crate) async fn list_offsets(cx: &Context, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let (mut response, committed_only) = (ListOffsetsResponse::default(), request.isolation_level != 0);
+    let mut response = ListOffsetsResponse::default();
+    let committed_only = request.isolation_level != 0;
     for topic in request.topics {
         let name = topic.name.as_str();
         let partitions = each(topic.partitions, |asked| async move {
@@ -76,7 +77,8 @@ async fn find_offset(
     committed_only: bool,
 ) -> Result<ListOffsetsPartitionResponse, ResponseError> {
     let (reader, bounds) = open(cx, topic, asked.partition_index, asked.current_leader_epoch).await?;
-    let (limit, response) = (bounds.limit(committed_only), ListOffsetsPartitionResponse::default());
+    let limit = bounds.limit(committed_only);
+    let response = ListOffsetsPartitionResponse::default();
     let (index, time) = match asked.timestamp {
         LATEST => (limit, -1),
         EARLIEST => (reader.first_offset(cx).await?, -1),
@@ -152,7 +154,8 @@ pub(crate) async fn describe_producers(
     cx: &Context,
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {
-    let (mut response, mut seen) = (DescribeProducersResponse::default(), std::collections::HashSet::new());
+    let mut response = DescribeProducersResponse::default();
+    let mut seen = std::collections::HashSet::new();
     for mut topic in request.topics {
         // Each answer can be large, so a partition gets only one.
         topic.partition_indexes.retain(|index| seen.insert((topic.name.clone(), *index)));

@@ -72,12 +72,16 @@ impl Producers {
         cx: &Context,
         request: ProduceRequest,
     ) -> BoxFuture<'static, Produced> {
-        let (acks, mut topics) = (request.acks, Vec::with_capacity(request.topic_data.len()));
-        let (unconfirmed, mut continues_request) = (self.1.clone(), false);
+        let acks = request.acks;
+        let mut topics = Vec::with_capacity(request.topic_data.len());
+        let unconfirmed = self.1.clone();
+        let mut continues_request = false;
         for data in request.topic_data {
-            let (target, mut partitions) = (self.prepare(cx, acks, &data).await, Vec::new());
+            let target = self.prepare(cx, acks, &data).await;
+            let mut partitions = Vec::new();
             for partition in data.partition_data {
-                let (index, (reply, stored)) = (partition.index, Reply::channel());
+                let index = partition.index;
+                let (reply, stored) = Reply::channel();
                 let (end, may_be_first) = unconfirmed.insert(&data.name, &partition);
                 let options =
                     AppendOptions { may_be_first: Some(may_be_first), continues_request, copied_at: None };
@@ -93,7 +97,8 @@ impl Producers {
             topics.push((name, target.ok().and_then(|it| it.rules.append_time), partitions));
         }
         Box::pin(async move {
-            let (mut response, mut has_failed) = (ProduceResponse::default(), false);
+            let mut response = ProduceResponse::default();
+            let mut has_failed = false;
             for (name, append_time, partitions) in topics {
                 let mut topic = TopicProduceResponse::default().with_name(name.into());
                 for (index, end, queued) in partitions {
@@ -132,7 +137,8 @@ impl Producers {
         let missing: BTreeSet<_> = data.partition_data.iter().map(|it| it.index).filter(is_missing).collect();
         let refused =
             if missing.is_empty() { BTreeMap::new() } else { Box::pin(self.open(cx, &topic, missing)).await };
-        let (settings, now_ms) = (topic.settings, cx.shared.core.clock().wall_ms());
+        let settings = topic.settings;
+        let now_ms = cx.shared.core.clock().wall_ms();
         let [before, after] = settings.time_limits;
         let rules = Rules {
             requires_keys: settings.requires_keys,
@@ -163,8 +169,8 @@ impl Producers {
                 async { Ok(Logs(&cx.session).appender(&topic.partition(index)?, cx.client.clone()).await?) };
             (index, added.await)
         };
-        let (mut opening, mut refused) =
-            (futures::stream::iter(partitions).map(open).buffer_unordered(OPENING_MAX), BTreeMap::new());
+        let mut opening = futures::stream::iter(partitions).map(open).buffer_unordered(OPENING_MAX);
+        let mut refused = BTreeMap::new();
         while let Some((index, opened)) = opening.next().await {
             match opened {
                 Ok(appender) => drop(self.0.insert((topic.id, index), appender)),
@@ -209,7 +215,8 @@ async fn mirror_refusal(cx: &Context, topic: &TopicInfo) -> Option<Failure> {
 }
 
 async fn check(cx: &Context, bytes: Bytes, rules: Rules) -> Result<NewBatch, Failure> {
-    let (core, size) = (&cx.shared.core, bytes.len());
+    let core = &cx.shared.core;
+    let size = bytes.len();
     let max = core.config().max_message();
     let too_large =
         (size > max).then(|| format!("the batch has {size} bytes, and max_message_size is {max}"));

@@ -19,7 +19,9 @@ impl Request {
     pub(crate) fn parse(frame: Bytes) -> Result<Self, WireError> {
         let (mut head, rest) =
             frame.split_at_checked(8).ok_or(WireError::Length("the header is incomplete"))?;
-        let (key, version, correlation_id) = (head.get_i16(), head.get_i16(), head.get_i32());
+        let key = head.get_i16();
+        let version = head.get_i16();
+        let correlation_id = head.get_i32();
         let api = apis::find(key).filter(|api| api.versions.contains(&version));
         let api = api.ok_or(WireError::Unsupported { key, version, correlation_id })?;
         let mut scanner = Scanner::new(rest, version, api.key.request_header_version(version) >= 2);

@@ -73,8 +73,8 @@ impl KafkaServer {
         topic_changes: Box<dyn TopicChanges>,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (core, KafkaListeners { sockets, endpoints, named, namespace }) =
-                (&self.shared.core, listeners);
+            let core = &self.shared.core;
+            let KafkaListeners { sockets, endpoints, named, namespace } = listeners;
             let serve = async {
                 let (named, named_sockets): (Vec<_>, Vec<_>) = named.into_iter().unzip();
                 let ports = self.ports((endpoints, &named), namespace, topic_changes).await;
@@ -121,7 +121,9 @@ impl KafkaServer {
         let core = &self.shared.core;
         loop {
             let (socket, address, permit) = limiter.accept(&listener.socket, &**core.clock()).await;
-            let (shared, ports, transport) = (self.shared.clone(), ports.clone(), listener.transport.clone());
+            let shared = self.shared.clone();
+            let ports = ports.clone();
+            let transport = listener.transport.clone();
             let named = named.clone();
             // A child token has its own lock, so connections do not contend when they poll it.
             let stop = core.tasks().token().child_token();

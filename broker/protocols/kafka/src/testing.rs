@@ -55,8 +55,8 @@ impl TopicChanges for RecordChanges {
 
 /// The context of an unauthenticated client.
 pub(crate) async fn context(core: Arc<Core>, namespace: &str) -> Context {
-    let (server, namespace) =
-        (KafkaServer::start(&core, LowPriorityPool::inline()), NamespaceName::parse(namespace).unwrap());
+    let server = KafkaServer::start(&core, LowPriorityPool::inline());
+    let namespace = NamespaceName::parse(namespace).unwrap();
     let endpoints = Endpoints { plain: Some(Endpoint { host: "localhost".into(), port: 1 }), tls: None };
     Context {
         ports: server.ports((endpoints, &[]), namespace.clone(), Box::new(RecordChanges)).await,

@@ -29,7 +29,8 @@ impl Throttle {
     pub(crate) fn charge(&mut self, cx: &Context, bytes: usize) -> Duration {
         let now = cx.shared.core.clock().mono();
         if now >= self.refresh_at {
-            (self.rate, self.refresh_at) = (self.resolve(cx, now), now + REFRESH_INTERVAL);
+            self.rate = self.resolve(cx, now);
+            self.refresh_at = now + REFRESH_INTERVAL;
         }
         self.rate.as_ref().map_or(Duration::ZERO, |(rate, _)| rate.lock().charge(bytes, now))
     }

@@ -28,7 +28,8 @@ impl Unconfirmed {
     pub(crate) fn insert(&self, topic: &str, data: &PartitionProduceData) -> (Option<BatchEnd>, bool) {
         let header = data.records.as_ref().and_then(|batch| BatchHeader::parse(batch).ok());
         let Some(header) = header.filter(|header| header.producer >= 0) else { return (None, false) };
-        let (mut ends, first) = (self.0.lock(), header.base_sequence as u32);
+        let mut ends = self.0.lock();
+        let first = header.base_sequence as u32;
         let stream = ends.hasher().hash_one((topic, data.index, header.producer, header.epoch));
         let follows_attempt = ends.get_mut(&(stream, first)).is_some_and(std::mem::take);
         if ends.len() >= BATCHES_MAX {

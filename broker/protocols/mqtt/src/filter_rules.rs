@@ -63,7 +63,8 @@ fn contains(outer: &str, inner: &str) -> bool {
 
 /// Whether some name may match both filters.
 fn overlaps(a: &str, b: &str) -> bool {
-    let (mut a, mut b) = (a.split('/'), b.split('/'));
+    let mut a = a.split('/');
+    let mut b = b.split('/');
     loop {
         match (a.next(), b.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
@@ -87,8 +88,8 @@ impl FilterRules {
                 && !filled().any(|(acl, filter)| acl.deny && acl.applies_to(it) && filter.is_none())
         });
         let rule = |(acl, filter): (&Acl, Option<String>)| {
-            let (reads, writes) =
-                (may_read && acl.applies_to(Operation::Read), may_write && acl.applies_to(Operation::Write));
+            let reads = may_read && acl.applies_to(Operation::Read);
+            let writes = may_write && acl.applies_to(Operation::Write);
             Some(Rule::new(filter?, (reads, writes), acl.deny))
         };
         Self(filled().filter_map(rule).collect())
@@ -128,7 +129,8 @@ mod tests {
                 .join("/")
         };
         for _ in 0..50_000 {
-            let ([a, b], name) = ([(); 2].map(|()| path(&["a", "$b", "", "+", "#"])), path(&["a", "$b", ""]));
+            let [a, b] = [(); 2].map(|()| path(&["a", "$b", "", "+", "#"]));
+            let name = path(&["a", "$b", ""]);
             assert!(
                 !is_valid_filter(&a)
                     || Rule::new(a.clone(), (true, true), false).covers(&name) == matches(&a, &name),

@@ -98,8 +98,8 @@ impl MqttServer {
         permit: &'a ConnectionPermit,
         default_namespace: &'a NamespaceName,
     ) -> BoxFuture<'a, ()> {
-        let (certificate, stream) =
-            (stream.peer_certificate(), permit.connection().meter.clone().wrap(stream));
+        let certificate = stream.peer_certificate();
+        let stream = permit.connection().meter.clone().wrap(stream);
         self.serve_duplex(certificate, Box::new(stream), address, permit, default_namespace)
     }
 
@@ -183,8 +183,8 @@ impl MqttServer {
     }
 
     async fn route(&self, applicant: &Applicant, wire: &mut Wire) -> Result<Route, Reason> {
-        let (deps, id) =
-            (&self.shards.deps, shard_of(&applicant.access.namespace, &applicant.connect.client_id));
+        let deps = &self.shards.deps;
+        let id = shard_of(&applicant.access.namespace, &applicant.connect.client_id);
         loop {
             Reason::Unavailable.unless(!deps.core.is_draining())?;
             match Box::pin(self.shards.locate(&id)).await {

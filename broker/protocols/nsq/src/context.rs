@@ -26,8 +26,10 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
-        let (metrics, addresses) = (Arc::<Metrics>::default(), core.addresses());
-        let (counters, labels) = (metrics.clone(), Labels::cluster(&core.config().cluster));
+        let metrics = Arc::<Metrics>::default();
+        let addresses = core.addresses();
+        let counters = metrics.clone();
+        let labels = Labels::cluster(&core.config().cluster);
         let has_port = !addresses.nsq.is_empty() || !addresses.nsq_http.is_empty();
         Self {
             core: core.clone(),

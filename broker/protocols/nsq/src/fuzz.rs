@@ -11,7 +11,8 @@ pub fn run(bytes: &[u8]) {
     let _may_fail = Settings::parse(bytes, true);
     for compression in [Compression::Snappy, Compression::Deflate(1)] {
         decompress(compression, bytes);
-        let (mut codec, mut compressed) = (Codec::new(compression), Vec::new());
+        let mut codec = Codec::new(compression);
+        let mut compressed = Vec::new();
         let (head, tail) = bytes.split_at(bytes.len() / 8);
         assert!([head, tail].iter().all(|part| codec.encode(part, &mut compressed).is_ok()));
         assert!(
@@ -24,7 +25,9 @@ pub fn run(bytes: &[u8]) {
 
 /// The commands up to the first error, when the bytes arrive in reads of this size.
 fn commands(bytes: &[u8], read_size: usize) -> Vec<Command> {
-    let (mut decoder, mut input, mut commands) = (Decoder::new(MESSAGE_MAX), BytesMut::new(), Vec::new());
+    let mut decoder = Decoder::new(MESSAGE_MAX);
+    let mut input = BytesMut::new();
+    let mut commands = Vec::new();
     for read in bytes.chunks(read_size) {
         input.extend_from_slice(read);
         while let Some(next) = decoder.next(&mut input).transpose() {
@@ -36,7 +39,9 @@ fn commands(bytes: &[u8], read_size: usize) -> Vec<Command> {
 }
 
 fn decompress(compression: Compression, bytes: &[u8]) -> BytesMut {
-    let (mut codec, mut input, mut output) = (Codec::new(compression), BytesMut::new(), BytesMut::new());
+    let mut codec = Codec::new(compression);
+    let mut input = BytesMut::new();
+    let mut output = BytesMut::new();
     for read in bytes.chunks(100) {
         input.extend_from_slice(read);
         loop {

@@ -31,7 +31,8 @@ fn host_and_port(urls: &[String]) -> Option<(&str, u16)> {
 
 impl Node {
     pub(crate) fn of(addresses: &Addresses) -> Self {
-        let (tcp, http) = (host_and_port(&addresses.nsq), host_and_port(&addresses.nsq_http));
+        let tcp = host_and_port(&addresses.nsq);
+        let http = host_and_port(&addresses.nsq_http);
         let (host, _) = tcp.or(http).unwrap_or_default();
         Self {
             remote_address: addresses.member().id,

@@ -95,7 +95,9 @@ impl AccessMonitor {
     /// Checks all producers and consumers. Returns whether some are still being created: they were authorized
     /// with the earlier grants, so they must be checked later.
     fn check_grants(&self) -> Result<bool, TopicError> {
-        let (slots, session, mut has_pending) = (self.cx.peer.slots(), &self.cx.session, false);
+        let slots = self.cx.peer.slots();
+        let session = &self.cx.session;
+        let mut has_pending = false;
         for slot in slots.producers.values() {
             match slot {
                 ProducerSlot::Ready(it) | ProducerSlot::Waiting(it) => {

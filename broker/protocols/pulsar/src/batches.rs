@@ -92,7 +92,8 @@ pub(crate) fn unpack(
     if !view.is_batch() {
         let is_empty = is_empty(&parts, &view);
         let properties = PropertiesView::of_entry(parts.metadata());
-        let (key, is_tombstone) = (view.partition_key, view.null_value || is_empty);
+        let key = view.partition_key;
+        let is_tombstone = view.null_value || is_empty;
         visit(0, &PulsarMessage { key, is_tombstone, properties, event_time_ms: &|| view.event_time });
         return Ok(());
     }
@@ -194,7 +195,8 @@ pub(crate) fn repack(
 ) -> Result<Bytes, Opaque> {
     let parts = parse_payload(payload.clone()).map_err(malformed)?;
     let view = MetadataView::parse(parts.metadata()).map_err(malformed)?;
-    let (mut plain, mut packed_count) = (Vec::new(), 0);
+    let mut plain = Vec::new();
+    let mut packed_count = 0;
     for (nth, member) in members(&open(&parts, &view, count)?, count) {
         match (is_kept(nth), removal) {
             (true, _) => plain.extend_from_slice(member.encoded),

@@ -22,7 +22,8 @@ impl ClientLibrary {
     pub(crate) fn parse(client_version: &str) -> Self {
         let text = client_version.to_ascii_lowercase();
         let mut words = text.split(['-', ' ']).skip_while(|word| matches!(*word, "pulsar" | "client"));
-        let (name, version) = (words.next(), words.next().and_then(major_minor));
+        let name = words.next();
+        let version = words.next().and_then(major_minor);
         match name {
             Some("java") => Self::Java,
             Some("go") => Self::Go(version),

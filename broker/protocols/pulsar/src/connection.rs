@@ -103,9 +103,11 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
     let (mut read_half, write_half) = stream.into_split();
     let core = &shared.core;
     let peer = Peer::new(core.next_id(), format!("/{address}"));
-    let (abort, (writer_alive, writer_ended)) = (CancellationToken::new(), tokio::sync::oneshot::channel());
-    let (aborted, pool, writing_to) =
-        (abort.clone().cancelled_owned(), shared.catch_up.clone(), peer.clone());
+    let abort = CancellationToken::new();
+    let (writer_alive, writer_ended) = tokio::sync::oneshot::channel();
+    let aborted = abort.clone().cancelled_owned();
+    let pool = shared.catch_up.clone();
+    let writing_to = peer.clone();
     let meter = permit.connection().meter.clone();
     let _abort_on_return = abort.drop_guard();
     core.tasks().spawn(format!("writer {address}"), OnFailure::Log, async move {
@@ -192,7 +194,8 @@ impl Connection<'_> {
         let mut keepalive = Keepalive::default();
         let mut handshake_timeout = std::pin::pin!(tokio::time::sleep(core.config().handshake_timeout()));
         loop {
-            let (length, now) = (frame::needed(self.input.unparsed()), core.clock().mono());
+            let length = frame::needed(self.input.unparsed());
+            let now = core.clock().mono();
             let backlog = peer.outbox.wait_if_above(UNREAD_MAX);
             let reading = backlog.is_none();
             peer.set_held_back(false);
@@ -315,7 +318,8 @@ impl Connection<'_> {
 
     async fn connect(&mut self, command: &[u8]) -> Result<(), End> {
         let connect = decode_connect(command)?;
-        let (target, certificate) = (connect.proxy_to_broker_url(), self.origin.certificate.as_ref());
+        let target = connect.proxy_to_broker_url();
+        let certificate = self.origin.certificate.as_ref();
         let may_relay = !target.is_empty() && !self.origin.is_relayed;
         if let Some(relay) = self.relay.filter(|relay| may_relay && relay.is_needed_for(target)) {
             // Authenticate here too, so that an unauthenticated peer cannot make this broker open connections.

@@ -32,7 +32,8 @@ const UNLOAD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), UNLOAD_T
 
 /// Handles SUBSCRIBE: attaches a consumer to a subscription.
 pub(crate) fn subscribe(cx: &Context, command: wire::CommandSubscribe) {
-    let (id, request) = (ConsumerId(command.consumer_id), RequestId(command.request_id));
+    let id = ConsumerId(command.consumer_id);
+    let request = RequestId(command.request_id);
     {
         let mut slots = cx.peer.slots();
         match slots.consumers.get(&id) {
@@ -48,7 +49,8 @@ pub(crate) fn subscribe(cx: &Context, command: wire::CommandSubscribe) {
         }
     }
     cx.spawn(format!("consumer {id} of {}", cx.peer.address), |cx| async move {
-        let (deadline, mut retries) = (cx.core.clock().mono() + UNLOAD_TIMEOUT, UNLOAD_BACKOFF.start());
+        let deadline = cx.core.clock().mono() + UNLOAD_TIMEOUT;
+        let mut retries = UNLOAD_BACKOFF.start();
         let mut created = create(&cx, &command).await;
         while matches!(created, Err(TopicError::NotReady))
             && !cx.core.is_draining()
@@ -103,7 +105,8 @@ pub(crate) fn spec(
     exposes_entry_metadata: bool,
 ) -> Result<ConsumerSpec, TopicError> {
     use wire::command_subscribe::{InitialPosition as Initial, SubType};
-    let (id, request) = (ConsumerId(command.consumer_id), RequestId(command.request_id));
+    let id = ConsumerId(command.consumer_id);
+    let request = RequestId(command.request_id);
     let (key_shared, allow_out_of_order) = key_shared(command.key_shared_meta.as_ref())?;
     let sends_entry_metadata =
         exposes_entry_metadata && peer.handshake().is_some_and(|it| it.supports_entry_metadata);
@@ -159,7 +162,8 @@ fn pairs(list: &[wire::KeyValue]) -> BTreeMap<String, String> {
 }
 
 fn metadata(list: &[wire::KeyValue]) -> Result<BTreeMap<String, String>, TopicError> {
-    let (metadata, total) = (pairs(list), list.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>());
+    let metadata = pairs(list);
+    let total = list.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
     let bytes = total - jms_selector(&metadata).map_or(0, str::len);
     if bytes > METADATA_MAX {
         let text = format!("consumer metadata has {bytes} bytes; the limit is {METADATA_MAX}");
@@ -291,7 +295,8 @@ pub(crate) fn redeliver(cx: &Context, command: wire::CommandRedeliverUnacknowled
 
 /// Handles CLOSE_CONSUMER. The command succeeds for an unknown consumer too.
 pub(crate) fn close(cx: &Context, command: &wire::CommandCloseConsumer) {
-    let (id, request) = (ConsumerId(command.consumer_id), RequestId(command.request_id));
+    let id = ConsumerId(command.consumer_id);
+    let request = RequestId(command.request_id);
     let slot = {
         let mut slots = cx.peer.slots();
         slots.resubscribing.remove(&id);
@@ -330,7 +335,8 @@ pub(crate) fn unsubscribe(cx: &Context, command: &wire::CommandUnsubscribe) {
 /// Handles SEEK. If an earlier SEEK has just closed the consumer, waits until the client has subscribed it
 /// again.
 pub(crate) fn seek(cx: &Context, command: wire::CommandSeek) {
-    let (id, request) = (ConsumerId(command.consumer_id), RequestId(command.request_id));
+    let id = ConsumerId(command.consumer_id);
+    let request = RequestId(command.request_id);
     let to = match (&command.message_id, command.message_publish_time) {
         (Some(id), _) => target(id),
         (None, Some(time)) if (time as i64) < 0 => SeekTarget::Earliest,

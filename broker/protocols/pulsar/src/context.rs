@@ -36,7 +36,8 @@ impl Context {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (request, work) = (self.peer.begin_request(), handler(self.clone()));
+        let request = self.peer.begin_request();
+        let work = handler(self.clone());
         self.core.tasks().spawn(name, OnFailure::Log, async move {
             work.await;
             drop(request);

@@ -44,8 +44,8 @@ struct EventTime {
 
 /// Implements [`geminga_broker_core::format::EntryFormat::join`]. Each chunk has the metadata of the whole message.
 pub(crate) fn join(chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
-    let (mut metadata, mut body) =
-        (MessageMetadata::default(), Vec::with_capacity(chunks.iter().map(Bytes::len).sum()));
+    let mut metadata = MessageMetadata::default();
+    let mut body = Vec::with_capacity(chunks.iter().map(Bytes::len).sum());
     for chunk in chunks {
         let parts = parse_payload(chunk).map_err(malformed)?;
         metadata = MessageMetadata::decode(parts.metadata()).map_err(malformed)?;
@@ -66,7 +66,8 @@ pub(crate) fn join(chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
 
 /// Implements [`geminga_broker_core::format::EntryFormat::split`].
 pub(crate) fn split(record: &Record<'_>, id: u64, publish_ms: u64, bytes_max: usize) -> Vec<Bytes> {
-    let ((key, is_base64), value) = (record.key.map(text).unzip(), record.value.unwrap_or_default());
+    let (key, is_base64) = record.key.map(text).unzip();
+    let value = record.value.unwrap_or_default();
     let mut metadata = MessageMetadata {
         producer_name: CONVERTER.to_owned(),
         publish_time: publish_ms,
@@ -108,7 +109,8 @@ pub(crate) fn decode(payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<
             }
         };
         let time_ms = time(EventTime::decode(parts.metadata()).map_err(malformed)?.ms);
-        let (key, value) = (view.partition_key.map(str::as_bytes), (!view.null_value).then_some(&*value));
+        let key = view.partition_key.map(str::as_bytes);
+        let value = (!view.null_value).then_some(&*value);
         let record = Record { nth: 0, key, value, headers: &[], time_ms };
         return complete(
             record,
@@ -121,7 +123,8 @@ pub(crate) fn decode(payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<
         // A message is the size of its metadata in four bytes, the metadata and the payload.
         let (metadata, value) = member.encoded.split_at(member.encoded.len() - member.payload_size);
         let extras = MemberExtras::decode(&metadata[4..]).map_err(malformed)?;
-        let (key, value) = (member.key.map(str::as_bytes), (!member.null_value).then_some(value));
+        let key = member.key.map(str::as_bytes);
+        let value = (!member.null_value).then_some(value);
         let record = Record { nth, key, value, headers: &[], time_ms: time(extras.event_time) };
         complete(record, extras.key_is_base64, member.properties, visit)?;
     }
@@ -175,7 +178,8 @@ pub(crate) struct Encoder {
 
 impl Encoder {
     pub(crate) fn new(header: &Header) -> Self {
-        let (first, is_batch) = (header.first_index.0, header.messages > 1);
+        let first = header.first_index.0;
+        let is_batch = header.messages > 1;
         let metadata = MessageMetadata {
             producer_name: CONVERTER.to_owned(),
             sequence_id: first,
@@ -196,7 +200,8 @@ impl Encoder {
 
 impl EntryEncoder for Encoder {
     fn push(&mut self, record: &Record<'_>) {
-        let ((key, is_base64), value) = (record.key.map(text).unzip(), record.value.unwrap_or_default());
+        let (key, is_base64) = record.key.map(text).unzip();
+        let value = record.value.unwrap_or_default();
         let single = SingleMessageMetadata {
             properties: properties(record),
             partition_key: key,
@@ -213,7 +218,8 @@ impl EntryEncoder for Encoder {
             entry.partition_key_b64_encoded = single.partition_key_b64_encoded;
         }
         if entry.num_messages_in_batch.is_none() {
-            (entry.properties, entry.event_time) = (single.properties, single.event_time);
+            entry.properties = single.properties;
+            entry.event_time = single.event_time;
             entry.null_value = single.null_value;
         } else {
             self.fill_to(record.nth);
@@ -229,7 +235,8 @@ impl EntryEncoder for Encoder {
 
     fn finish(mut self: Box<Self>) -> Result<(Bytes, usize), Opaque> {
         self.fill_to(self.metadata.num_messages_in_batch.unwrap_or(0) as u32);
-        let (size, mut out) = (self.plain.len(), BytesMut::new());
+        let size = self.plain.len();
+        let mut out = BytesMut::new();
         self.metadata.uncompressed_size = Some(size as u32);
         if size > UNCOMPRESSED_BYTES_MAX {
             return Err(malformed(format!("it would have {size} bytes")));

@@ -50,7 +50,8 @@ impl Input {
 
     /// Reads once, after [`Self::next_frame`] has returned `None`. Returns 0 at the end of the stream. Cancel-safe.
     pub(crate) async fn read(&mut self, socket: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
-        let (have, needed) = (self.buffer.len(), frame::needed(&self.buffer));
+        let have = self.buffer.len();
+        let needed = frame::needed(&self.buffer);
         if (HEAD..needed / 2).contains(&have)
             && let Some(mut buffer) = Buffer::take(needed + PEEK)
         {
@@ -105,18 +106,23 @@ mod tests {
     async fn frames_do_not_depend_on_their_sizes_or_on_how_they_arrive() {
         let mut pooled = 0;
         for seed in 0..20 {
-            let (mut rng, mut wire, mut sent) = (Rng::seeded(seed), Vec::new(), Vec::new());
+            let mut rng = Rng::seeded(seed);
+            let mut wire = Vec::new();
+            let mut sent = Vec::new();
             for nth in 0..20 {
                 let size =
                     [0, 1000, 65_400, 130_000, (1 << 20) - 150][rng.below(5) as usize] + rng.below(200);
-                let (command, rest) = (vec![nth; 1 + rng.below(30) as usize], vec![!nth; size as usize]);
+                let command = vec![nth; 1 + rng.below(30) as usize];
+                let rest = vec![!nth; size as usize];
                 wire.put_u32((4 + command.len() + rest.len()) as u32);
                 wire.put_u32(command.len() as u32);
                 wire.extend_from_slice(&command);
                 wire.extend_from_slice(&rest);
                 sent.push(Frame { command: command.into(), rest: rest.into() });
             }
-            let (mut input, mut unread, mut sent) = (Input::new(), &wire[..], sent.into_iter());
+            let mut input = Input::new();
+            let mut unread = &wire[..];
+            let mut sent = sent.into_iter();
             input.allow_large_chunks();
             loop {
                 let arrived = 1 + [8, 5000, 300_000].map(|most| rng.below(most))[rng.below(3) as usize];

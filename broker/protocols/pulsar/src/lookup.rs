@@ -108,7 +108,8 @@ async fn matching(
 pub(crate) fn topics(cx: &Context, command: wire::CommandGetTopicsOfNamespace) {
     use wire::command_get_topics_of_namespace::Mode;
     cx.spawn_counted("topics of namespace", |cx| async move {
-        let (peer, request) = (&cx.peer, RequestId(command.request_id));
+        let peer = &cx.peer;
+        let request = RequestId(command.request_id);
         let namespace = match NamespaceName::parse(&command.namespace) {
             Ok(namespace) => namespace,
             Err(error) => {

@@ -115,7 +115,8 @@ impl Outbox {
         loop {
             let next = {
                 let mut queue = self.queue.lock();
-                let (bytes, closed) = (queue.bytes, queue.closed);
+                let bytes = queue.bytes;
+                let closed = queue.closed;
                 queue.scheduler.next(bytes, closed)
             };
             let Some((reservation, wake)) = next else { return };

@@ -14,7 +14,8 @@ use tokio::sync::oneshot;
 
 /// Handles PRODUCER: attaches a producer to a topic.
 pub(crate) fn producer(cx: &Context, command: wire::CommandProducer) {
-    let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
+    let id = ProducerId(command.producer_id);
+    let request = RequestId(command.request_id);
     if rejection::fail_pending(&cx.peer, id, request, cx.core.clock().mono()) {
         return;
     }
@@ -60,7 +61,8 @@ fn confirm_again(cx: &Context, request: RequestId, mut producer: Producer) {
 }
 
 async fn create(cx: &Context, command: wire::CommandProducer) -> Result<(), TopicError> {
-    let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
+    let id = ProducerId(command.producer_id);
+    let request = RequestId(command.request_id);
     let name = parse_topic(&command.topic)?;
     let initial_subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
     let sink = PulsarProducerSink::new(&cx.core, cx.peer.clone(), id, request);
@@ -100,7 +102,8 @@ async fn create(cx: &Context, command: wire::CommandProducer) -> Result<(), Topi
 /// Handles CLOSE_PRODUCER. The command is answered after the producer's last send, and succeeds for an
 /// unknown producer too.
 pub(crate) fn close(cx: &Context, command: &wire::CommandCloseProducer) {
-    let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
+    let id = ProducerId(command.producer_id);
+    let request = RequestId(command.request_id);
     let slot = {
         let mut slots = cx.peer.slots();
         slots.failing.remove(&id);

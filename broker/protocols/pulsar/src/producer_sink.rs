@@ -40,7 +40,8 @@ enum State {
 
 impl PulsarProducerSink {
     pub(crate) fn new(core: &Core, peer: Arc<Peer>, id: ProducerId, request: RequestId) -> Arc<Self> {
-        let (clock, sink_id) = (core.clock().clone(), core.next_id());
+        let clock = core.clock().clone();
+        let sink_id = core.next_id();
         Arc::new(Self { peer, clock, sink_id, id, request, activated_early: OnceLock::new() })
     }
 

@@ -103,7 +103,8 @@ mod tests {
     fn cost(frames: impl Iterator<Item = usize>, arrives: usize) -> Cost {
         let mut ahead = ReadAhead::new();
         ahead.allow_large_chunks();
-        let (mut have, mut capacity) = (0, CHUNK_MIN);
+        let mut have = 0;
+        let mut capacity = CHUNK_MIN;
         let Cost { mut moved, mut reads, mut total, mut fresh } =
             Cost { moved: 0, reads: 0, total: 0, fresh: 0 };
         for size in frames {

@@ -84,7 +84,8 @@ pub(crate) fn reject(
 
 /// Refuses a PRODUCER command if its client must first fail its pending sends. Returns whether it did.
 pub(crate) fn fail_pending(peer: &Peer, id: ProducerId, request: RequestId, now: Mono) -> bool {
-    let (mut slots, library) = (peer.slots(), peer.library());
+    let mut slots = peer.slots();
+    let library = peer.library();
     let Some(text) = slots.failing.remove(&id) else { return false };
     if library.ignores_early_close_producer() {
         // No answer makes this client fail its sends and carry on, so it waits until they have timed out.

@@ -116,8 +116,8 @@ impl Relay {
                 || peer.tls.as_ref().is_some_and(|tls| is_named(&tls.pulsar, target))
         };
         let peer = self.core.peers().all().into_iter().find(is_target);
-        let (process, header) =
-            (peer.as_ref().map_or(0, |it| it.process), origin.encode(self.core.process()));
+        let process = peer.as_ref().map_or(0, |it| it.process);
+        let header = origin.encode(self.core.process());
         let meter = peer.as_ref().map(|it| self.link.meter(&it.link)).unwrap_or_default();
         let stream = match peer {
             Some(peer) => tokio::select! {
@@ -177,7 +177,8 @@ impl Upstream {
     /// broker leaves the cluster.
     pub(crate) async fn run(self, from_client: ReadHalf, to_client: WriteHalf, keep_alive: Duration) {
         let (from_broker, to_broker) = self.stream.into_split();
-        let (from_broker, to_broker) = (self.meter.clone().wrap(from_broker), self.meter.wrap(to_broker));
+        let from_broker = self.meter.clone().wrap(from_broker);
+        let to_broker = self.meter.wrap(to_broker);
         // The broker may stop reading for long, to apply back-pressure.
         let mut up = pin!(copy((&self.pending[..]).chain(from_client), to_broker, Duration::MAX));
         // While a write to the client is blocked, the end of the broker's connection would go unnoticed.

@@ -183,7 +183,8 @@ fn check(send: &decode::Send, rest: &Bytes, is_replicator: bool) -> Result<NewEn
 /// Copies a message so that its metadata names the transaction of its command, by which an abort finds it after
 /// a crash. The Go client names the transaction only in the command.
 fn with_transaction(parts: &MessageParts, id: Option<TransactionId>) -> Option<Payload> {
-    let (mut metadata, mut entry) = (MessageMetadata::decode(parts.metadata()).ok()?, BytesMut::new());
+    let mut metadata = MessageMetadata::decode(parts.metadata()).ok()?;
+    let mut entry = BytesMut::new();
     (metadata.txnid_most_bits, metadata.txnid_least_bits) = id.map(|id| (id.coordinator, id.number)).unzip();
     encode_payload(&metadata, parts.payload(), &mut entry);
     Some(entry.freeze().into())

@@ -65,8 +65,9 @@ impl PulsarServer {
         let core = &self.core;
         loop {
             let (socket, address, permit) = self.limiter.accept(&listener.socket, &**core.clock()).await;
-            let (shared, transport, clock) =
-                (self.shared.clone(), listener.transport.clone(), core.clock().clone());
+            let shared = self.shared.clone();
+            let transport = listener.transport.clone();
+            let clock = core.clock().clone();
             core.tasks().spawn(format!("connection {address}"), OnFailure::Log, async move {
                 // Boxed, so that the state of a TLS handshake does not enlarge every connection's task.
                 let stream = tokio::select! {

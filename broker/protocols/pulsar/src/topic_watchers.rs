@@ -19,7 +19,8 @@ pub(crate) const WATCHERS_MAX: usize = 100;
 
 /// Handles WATCH_TOPIC_LIST. A request with the id of a running watcher replaces that watcher.
 pub(crate) fn watch(cx: &Context, command: wire::CommandWatchTopicList) {
-    let (id, request) = (command.watcher_id, RequestId(command.request_id));
+    let id = command.watcher_id;
+    let request = RequestId(command.request_id);
     let stop = match register(cx, id) {
         Ok(stop) => stop,
         Err(error) => return respond::refusal(&cx.peer, request, &error),

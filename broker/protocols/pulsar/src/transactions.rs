@@ -25,8 +25,9 @@ macro_rules! answer {
     ($cx:expr, $kind:ident, $field:ident, $request:expr, $id:expr, $result:expr) => {
         respond::command(&$cx.peer, Type::$kind, |command| {
             let body = command.$field.get_or_insert_default();
-            (body.request_id, body.txnid_most_bits, body.txnid_least_bits) =
-                ($request, Some($id.coordinator), Some($id.number));
+            body.request_id = $request;
+            body.txnid_most_bits = Some($id.coordinator);
+            body.txnid_least_bits = Some($id.number);
             (body.error, body.message) = failure(&$result);
         })
     };

@@ -109,10 +109,8 @@ mod tests {
     fn a_tenant_quota_gets_a_code_after_which_the_client_reconnects() {
         let tenant = TenantName::parse("t").unwrap();
         let limits = [TenantLimit::Storage(tenant.clone(), 1), TenantLimit::Connections(tenant, 1)];
-        let (fails, holds) = (
-            ServerError::ProducerBlockedQuotaExceededException,
-            ServerError::ProducerBlockedQuotaExceededError,
-        );
+        let fails = ServerError::ProducerBlockedQuotaExceededException;
+        let holds = ServerError::ProducerBlockedQuotaExceededError;
         for (version, codes) in [
             ("Pulsar-Java-v4.0.8", [fails, ServerError::NotAllowedError]),
             ("Pulsar-Go-v0.18.0", [holds, ServerError::TooManyRequests]),

@@ -103,7 +103,8 @@ impl Writer {
         while !slices.is_empty() {
             let mut written = {
                 let mut vector = [IoSlice::new(&[]); SLICES_MAX];
-                let (mut count, mut left) = (0, write_max);
+                let mut count = 0;
+                let mut left = write_max;
                 for (slot, bytes) in vector.iter_mut().zip(slices.iter()) {
                     *slot = IoSlice::new(&bytes[..bytes.len().min(left)]);
                     left -= slot.len();
@@ -181,8 +182,8 @@ mod tests {
         }
         peer.outbox.finish();
         let pool = LowPriorityPool::inline();
-        let (mut writing, mut got) =
-            (std::pin::pin!(drain(&peer, socket, Meter::default(), &pool)), Vec::new());
+        let mut writing = std::pin::pin!(drain(&peer, socket, Meter::default(), &pool));
+        let mut got = Vec::new();
         loop {
             let done = futures::poll!(writing.as_mut()).is_ready();
             tokio::task::yield_now().await;

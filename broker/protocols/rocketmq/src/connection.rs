@@ -55,8 +55,10 @@ impl Connection<'_> {
         let login_time = self.peer.deps.core.config().handshake_timeout();
         let mut idle = pin!(sleep(login_time));
         let Ok(Ok(mut http)) = timeout(login_time, handshake).await else { return };
-        let (mut tasks, mut clients) = (Tasks::new(), Vec::new());
-        let (mut is_active, mut refusals) = (false, 0);
+        let mut tasks = Tasks::new();
+        let mut clients = Vec::new();
+        let mut is_active = false;
+        let mut refusals = 0;
         while refusals < REFUSALS_MAX {
             let (request, mut respond) = tokio::select! {
                 biased;
@@ -113,11 +115,12 @@ impl Connection<'_> {
         headers: &HeaderMap,
         clients: &mut Vec<([String; 5], Arc<Client>)>,
     ) -> Result<(Arc<Client>, BoxFuture<'static, ()>), Status> {
-        let ([id, access_key, token, namespace, language], core) = (identity, &self.peer.deps.core);
+        let [id, access_key, token, namespace, language] = identity;
+        let core = &self.peer.deps.core;
         // The Node client names the namespace of a consumer only in this header.
         let namespace = names::namespace(namespace, &self.peer.namespace);
-        let (tenant, (date, signature)) =
-            (namespace.as_ref().unwrap_or(&self.peer.namespace).tenant(), signed(headers));
+        let tenant = namespace.as_ref().unwrap_or(&self.peer.namespace).tenant();
+        let (date, signature) = signed(headers);
         let credentials = self.peer.credentials(tenant, (access_key, token), [date], &signature);
         let mut login = WatchedLogin::new(core, credentials, self.peer.client.address()).await?;
         Code::ClientIdRequired.unless(!id.is_empty(), "the header x-mq-client-id is missing")?;

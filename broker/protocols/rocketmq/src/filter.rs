@@ -91,8 +91,8 @@ mod tests {
 
     #[test]
     fn any_other_text_is_unchanged() {
-        let (mut rng, pieces) =
-            (geminga_common::rng::Rng::seeded(3), ["'", "\"", "é", "€", " ", "a", "%", "xTAGS"]);
+        let mut rng = geminga_common::rng::Rng::seeded(3);
+        let pieces = ["'", "\"", "é", "€", " ", "a", "%", "xTAGS"];
         for _ in 0..1000 {
             let text: String = (0..8).map(|_| pieces[rng.below(8) as usize]).collect();
             assert_eq!(translate_sql(&text), text);

@@ -12,7 +12,8 @@ pub fn run(mut bytes: &[u8]) {
         && let Some(Ok(mut command)) =
             bytes.split_off(..size).map(|it| Command::decode(Bytes::copy_from_slice(it)))
     {
-        let (properties, body) = (command.fields.get("i"), command.body.clone());
+        let properties = command.fields.get("i");
+        let body = command.body.clone();
         let system_flags = command.fields.get("f").parse().unwrap_or(0);
         let sent =
             Sent { properties, flag: 0, system_flags, born_ms: 0, born_address: "", reconsumed: 0, body };

@@ -231,7 +231,8 @@ mod tests {
         for _ in 0..200 {
             let sent: Vec<String> = (0..5).map(|_| "x".repeat(rng.below(20) as usize)).collect();
             let mut input: Bytes = sent.iter().flat_map(|text| Output::of(text).bytes).collect();
-            let (mut splitter, mut found) = (Splitter::default(), Vec::<String>::new());
+            let mut splitter = Splitter::default();
+            let mut found = Vec::<String>::new();
             while !input.is_empty() {
                 splitter.chunk = input.split_to(input.len().min(rng.below(40) as usize));
                 while let Some(message) = splitter.next(100).unwrap() {

@@ -81,8 +81,8 @@ mod tests {
     #[test]
     fn a_recall_handle_matches_its_golden_text() {
         let position = Position::new(LedgerId(3), EntryId(4));
-        let (recall, golden) =
-            (Recall { partition: 2, position, due_ms: 5, message_id: "a:b" }, "1:cd46d6a2:2:3:4:5:a:b");
+        let recall = Recall { partition: 2, position, due_ms: 5, message_id: "a:b" };
+        let golden = "1:cd46d6a2:2:3:4:5:a:b";
         assert_eq!(recall.handle("t"), golden);
         assert_eq!(["t", "other"].map(|topic| Recall::parse(golden, topic)), [Some(recall), None]);
         assert!((0..golden.len()).all(|length| Recall::parse(&golden[..length], "t").is_none()));

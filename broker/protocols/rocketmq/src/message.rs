@@ -67,7 +67,8 @@ pub(crate) fn message_type(system: &SystemProperties) -> MessageType {
 
 pub(crate) fn to_stored(message: wire::Message) -> Message {
     let system = message.system_properties.unwrap_or_default();
-    let (kind, is_gzip) = (message_type(&system), system.body_encoding() == Encoding::Gzip);
+    let kind = message_type(&system);
+    let is_gzip = system.body_encoding() == Encoding::Gzip;
     let fields = [
         (ID, system.message_id),
         (TAG, system.tag.unwrap_or_default()),

@@ -48,7 +48,8 @@ impl RocketMqServer {
     pub fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
         let metrics = Arc::<Metrics>::default();
         let registration = (!core.addresses().rocketmq.is_empty()).then(|| {
-            let (counters, labels) = (metrics.clone(), Labels::cluster(&core.config().cluster));
+            let counters = metrics.clone();
+            let labels = Labels::cluster(&core.config().cluster);
             Arc::new(metrics::register(move |page| counters.add_to(page, &labels)))
         });
         let half_messages = HalfMessages::start(core, leases.client("broker", "rocketmq"), metrics.clone());

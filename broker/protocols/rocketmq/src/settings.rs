@@ -90,7 +90,8 @@ impl TopicSettings {
 
     /// The settings of a group whose subscription has these properties.
     pub(crate) fn group(&self, subscription: &Properties) -> Result<GroupSettings, Status> {
-        let (layers, default) = ([subscription, &self.properties], GroupSettings::default());
+        let layers = [subscription, &self.properties];
+        let default = GroupSettings::default();
         Ok(GroupSettings {
             is_fifo: read(&layers, FIFO, BOOLEAN)?.unwrap_or(self.message_type == Some(MessageType::Fifo)),
             max_attempts: read(&layers, MAX_ATTEMPTS, POSITIVE)?.unwrap_or(default.max_attempts),

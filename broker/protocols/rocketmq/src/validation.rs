@@ -31,10 +31,11 @@ pub(crate) fn decode_batch(
     body_max: usize,
     now_ms: u64,
 ) -> Result<(MessageType, Vec<Message>), Status> {
-    let (mut batch_type, mut messages) = (None, Vec::<Message>::with_capacity(1));
+    let mut batch_type = None;
+    let mut messages = Vec::<Message>::with_capacity(1);
     while !request.is_empty() {
-        let ((field, wire_type), context) =
-            (decode_key(&mut request).map_err(malformed)?, DecodeContext::default());
+        let (field, wire_type) = decode_key(&mut request).map_err(malformed)?;
+        let context = DecodeContext::default();
         if field != 1 {
             skip_field(wire_type, field, &mut request, context).map_err(malformed)?;
             continue;
@@ -97,7 +98,8 @@ fn is_word(text: &str) -> bool {
 }
 
 fn check_properties(message: &Message, system: &SystemProperties) -> Result<(), Status> {
-    let (tag, group) = (system.tag(), system.message_group());
+    let tag = system.tag();
+    let group = system.message_group();
     Code::IllegalMessageTag
         .unless(is_word(tag) && !tag.contains('|'), "a tag is printable text without |")?;
     Code::IllegalMessageKey.unless(system.keys.iter().all(|key| is_word(key)), "a key is printable text")?;
@@ -188,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_corrupt_request_is_accepted_only_if_it_is_valid_protobuf() {
-        let (mut rng, valid) = (Rng::seeded(2), request(3, |it| it.message_group = Some("g".into())));
+        let mut rng = Rng::seeded(2);
+        let valid = request(3, |it| it.message_group = Some("g".into()));
         assert_eq!(check(valid.clone()), Ok(MessageType::Fifo));
         for _ in 0..3000 {
             let mut bytes = valid.clone();

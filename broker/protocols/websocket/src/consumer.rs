@@ -147,7 +147,8 @@ impl ConsumerConnection {
 
     async fn serve(&mut self, socket: &mut Socket) -> Result<std::convert::Infallible, Close> {
         loop {
-            let (is_wanted, due) = (self.has_room() && socket.is_writable(), self.unacked.next_due());
+            let is_wanted = self.has_room() && socket.is_writable();
+            let due = self.unacked.next_due();
             let redelivery = due.map(|(at, id)| async move { (sleep_until(at).await, id).1 });
             tokio::select! {
                 text = socket.receive(true) => if let Some(text) = text? {
@@ -171,7 +172,8 @@ impl ConsumerConnection {
     }
 
     async fn deliver(&mut self, mut message: Received, socket: &mut Socket) -> Result<(), Close> {
-        let (id, settings) = (message.id, &self.settings);
+        let id = message.id;
+        let settings = &self.settings;
         if let Some(policy) =
             settings.dead_letter.as_ref().filter(|it| message.redelivery_count > it.redeliveries_max)
         {

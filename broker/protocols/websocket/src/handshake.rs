@@ -45,7 +45,8 @@ impl<'a> Handshake<'a> {
     /// Opens a producer.
     pub fn producer(self) -> BoxFuture<'a, Result<String, Failure>> {
         Box::pin(async move {
-            let (topic, settings) = (self.topic, options::producer(self.query)?);
+            let topic = self.topic;
+            let settings = options::producer(self.query)?;
             let checked = Checked::new(self, vec![(PRODUCE, Resource::Topic(topic.clone()))]).await?;
             let connection =
                 ProducerConnection::open(checked.gateway.clone(), topic.clone(), settings).await?;
@@ -118,7 +119,8 @@ impl Checked {
             .as_ref()
             .map_or(Ok(()), AccessMonitor::check)
             .map_err(|refusal| Failure::new(StatusCode::FORBIDDEN, refusal))?;
-        let (accept_key, permit) = (derive_accept_key(key.as_bytes()), gateway.admit()?);
+        let accept_key = derive_accept_key(key.as_bytes());
+        let permit = gateway.admit()?;
         let listed = permit.connection();
         listed.set_software(text(header::USER_AGENT).unwrap_or_default());
         listed.add_namespace(topic.namespace());
@@ -129,7 +131,8 @@ impl Checked {
     /// Serves the connection in its own task, and returns the value of `Sec-WebSocket-Accept`.
     fn accept(self, mut connection: impl Connection) -> String {
         let Self { gateway, upgrade, accept_key, permit, monitor } = self;
-        let (stop, keep_alive) = (gateway.core.tasks().token(), gateway.core.config().keep_alive_interval());
+        let stop = gateway.core.tasks().token();
+        let keep_alive = gateway.core.config().keep_alive_interval();
         gateway.core.tasks().spawn("websocket", OnFailure::Log, async move {
             let Some(Ok(stream)) = stop.run_until_cancelled(upgrade).await else { return };
             let meter = permit.connection().meter.clone();

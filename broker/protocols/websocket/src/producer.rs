@@ -93,7 +93,8 @@ impl ProducerConnection {
     }
 
     async fn serve(&mut self, socket: &mut Socket) -> Result<std::convert::Infallible, Close> {
-        let (mut pending, mut pending_bytes) = (FuturesOrdered::new(), 0);
+        let mut pending = FuturesOrdered::new();
+        let mut pending_bytes = 0;
         loop {
             let has_room = pending.len() < self.pending_max && pending_bytes < PENDING_BYTES_MAX;
             tokio::select! {

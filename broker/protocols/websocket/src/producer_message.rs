@@ -94,7 +94,8 @@ pub fn parse_iso(text: &str) -> Option<u64> {
     let (date, rest) = text.split_once('T')?;
     let (time, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-    let ([year, month, day], [hour, minute, second]) = (numbers(date, '-')?, numbers(time, ':')?);
+    let [year, month, day] = numbers(date, '-')?;
+    let [hour, minute, second] = numbers(time, ':')?;
     let [zone_hours, zone_minutes] =
         if zone == "Z" { [0, 0] } else { numbers(zone.strip_prefix(['+', '-'])?, ':')? };
     let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);

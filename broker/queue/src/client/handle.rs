@@ -132,7 +132,8 @@ impl QueueHandle {
     pub async fn publish_as(&self, arrival: Arrival, payload: Bytes) -> Receipt {
         let size = payload.len() + MESSAGE_OVERHEAD;
         let take = |nth: usize| tokio::task::unconstrained(self.inner.windows[nth].reserve(size));
-        let (_room, (reply, result)) = ([take(0).await, take(1).await], oneshot::channel());
+        let _room = [take(0).await, take(1).await];
+        let (reply, result) = oneshot::channel();
         self.inner.channel.push(Pending::Publish { client: self.client, arrival, payload, reply, _room });
         Receipt(Awaited::Reply { result, _queue: Some(self.clone()) })
     }

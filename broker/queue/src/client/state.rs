@@ -230,7 +230,8 @@ impl Client for State {
     }
 
     fn receive(&mut self, requests: &mut Requests<Self>, notice: WithBody<Notice>) -> Result<(), QueueError> {
-        let (WithBody(notice, payload), link) = (notice, requests.sender().ok_or(QueueError::Unavailable)?);
+        let WithBody(notice, payload) = notice;
+        let link = requests.sender().ok_or(QueueError::Unavailable)?;
         let deliver = |Delivered { index, redelivered, count }| Delivery {
             payload,
             redelivered,

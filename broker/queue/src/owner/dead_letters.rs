@@ -59,7 +59,8 @@ impl<'a> DeadLetters<'a> {
             let mut batch =
                 if Instant::now() >= self.retry_at { std::mem::take(&mut self.failed) } else { Vec::new() };
             batch.append(&mut self.waiting);
-            let (protocol, spec) = (self.protocol, self.spec);
+            let protocol = self.protocol;
+            let spec = self.spec;
             let indexes =
                 |batch: &[DeadLetter]| batch.iter().filter_map(|it| it.index).collect::<BTreeSet<_>>();
             self.storing = Some(Box::pin(async move {

@@ -47,9 +47,11 @@ impl Owners {
 
     /// The end of a link cancels its consumers and requeues its messages.
     fn attach(self: &Arc<Self>, spec: &QueueSpec, notices: Sink<Notice>) -> Sender<WithBody<Command>> {
-        let (link, mut running) = (self.core.next_id(), self.running.lock());
+        let link = self.core.next_id();
+        let mut running = self.running.lock();
         let inputs = running.entry(spec.id).or_insert_with(|| {
-            let (inputs, stop) = (Mailbox::default(), self.core.tasks().token().child_token());
+            let inputs = Mailbox::default();
+            let stop = self.core.tasks().token().child_token();
             let queue = self.clone().run(spec.clone(), inputs.clone()).boxed();
             self.core.tasks().spawn("queue", OnFailure::Log, stop.run_until_cancelled_owned(queue).map(drop));
             inputs
@@ -129,7 +131,8 @@ impl Owners {
         links: &mut Links,
         earlier: Option<Idle>,
     ) -> Result<Idle, QueueError> {
-        let (core, protocol) = (&self.core, self.protocol.upgrade().ok_or(QueueError::Unavailable)?);
+        let core = &self.core;
+        let protocol = self.protocol.upgrade().ok_or(QueueError::Unavailable)?;
         if remote_owner(core, spec).await?.is_some() {
             return Err(QueueError::Unavailable);
         }
@@ -139,7 +142,8 @@ impl Owners {
         }
         let (sender, events) = tokio::sync::mpsc::channel(tokio::sync::Semaphore::MAX_PERMITS);
         let (policy, dead_letters) = engine::rules(&spec.settings, sender.clone());
-        let (engine, events) = (engine::Engine::new(policy, dead_letters), (sender.clone(), events));
+        let engine = engine::Engine::new(policy, dead_letters);
+        let events = (sender.clone(), events);
         let (log, store, ttls) = if spec.durable {
             let (log, store, ttls) =
                 Durable::open(core, spec, Format { protocol: protocol.clone(), events: sender }, engine)
@@ -148,8 +152,8 @@ impl Owners {
             (Some(log), Store::Durable(Box::new(store)), ttls)
         } else {
             let rate = QueueRate::dispatch(core, &spec.topic, spec.subscription.clone());
-            let (memory, spill) =
-                (self.memory.of(spec.topic.tenant()), Spill::new(core.background().clone()));
+            let memory = self.memory.of(spec.topic.tenant());
+            let spill = Spill::new(core.background().clone());
             let store = Transient::new(engine, protocol.clone(), memory, spill, rate);
             (None, Store::Transient(Box::new(store)), Ttls::in_memory(&spec.settings))
         };

@@ -28,7 +28,8 @@ pub(super) async fn apply(
                 "topic {topic} existed before the stream. Set its retention instead of a limit"
             )));
         }
-        let (catalog, topic) = (core.catalog(), topic.base());
+        let catalog = core.catalog();
+        let topic = topic.base();
         let record = catalog.topic_record(&topic).unwrap_or_default();
         let inherited = catalog.policies(topic.namespace()).and_then(|it| it.retention_policies);
         let is_kept = !record.kafka_configs.is_empty()

@@ -46,8 +46,8 @@ impl Spill {
     /// After an error, the earlier messages are still readable.
     pub(super) async fn push(&mut self, index: u64, payload: &[u8], space: [Permit; 2]) -> io::Result<()> {
         let Some(last) = self.segments.values_mut().next_back().filter(|it| it.written < FILE_BYTES) else {
-            let (file, (messages, buffer)) =
-                (Arc::new(blocking(&self.pool, tempfile::tempfile).await?), Default::default());
+            let file = Arc::new(blocking(&self.pool, tempfile::tempfile).await?);
+            let (messages, buffer) = Default::default();
             let mut segment = Segment { file, messages, buffer, written: 0, remaining: 0, space };
             return segment
                 .append(&self.pool, index, payload)
@@ -61,7 +61,8 @@ impl Spill {
 
     /// Reads the first of these messages, and further ones up to `bytes_max`.
     pub(super) async fn read(&self, indexes: &[u64], bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>> {
-        let (mut reads, mut bytes) = (Vec::new(), 0);
+        let mut reads = Vec::new();
+        let mut bytes = 0;
         for &index in indexes {
             let Some((_, it)) = self.segments.range(..=index).next_back().filter(|_| bytes < bytes_max)
             else {
@@ -98,9 +99,12 @@ impl Segment {
         if self.buffer.len() + payload.len() < BUFFER_BYTES {
             self.buffer.extend_from_slice(payload);
         } else {
-            let (file, bytes, offset) = (self.file.clone(), [&self.buffer, payload].concat(), self.written);
+            let file = self.file.clone();
+            let bytes = [&self.buffer, payload].concat();
+            let offset = self.written;
             blocking(pool, move || file.write_all_at(&bytes, offset.into())).await?;
-            (self.buffer, self.written) = (Vec::new(), end);
+            self.buffer = Vec::new();
+            self.written = end;
         }
         self.messages.push((index, end));
         self.remaining += 1;

@@ -87,7 +87,8 @@ impl WorkProtocol for Format {
     }
 
     fn split(&self, read: &ReadEntry, out: &mut Vec<Message<Bytes>>) -> Result<(), String> {
-        let (first, before) = (read.indexes().start, out.len());
+        let first = read.indexes().start;
+        let before = out.len();
         let mut push = |nth, it| out.push(engine::message(&*self.protocol, first + u64::from(nth), it));
         self.protocol.split(&read.entry.payload, &mut push).ok_or_else(|| {
             out.truncate(before);
@@ -123,7 +124,8 @@ impl Durable {
             rows.map_or_else(|| Ttls::in_memory(&spec.settings), |it| Ttls::stored(&spec.settings, it));
         ttls.change(&spec.settings, if is_new { 0 } else { core.clock().wall_ms() }).await?;
         engine.earlier_ttls.clone_from(&ttls.earlier);
-        let (cursor, reader) = (log.cursor(&spec.subscription).await?, log.reader().await?);
+        let cursor = log.cursor(&spec.subscription).await?;
+        let reader = log.reader().await?;
         let work = cursor.work(format, engine).await?;
         Ok((log, Self { work, cursor, reader, is_own_topic, is_new, commands: Vec::new() }, ttls))
     }

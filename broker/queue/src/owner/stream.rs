@@ -55,8 +55,9 @@ pub(super) async fn serve(
     retention::apply(core, &spec.topic, &spec.settings, topic.own_rows()).await?;
     let reader = topic.log.reader().await?;
     let writer = &Writer::start(core, spec, protocol.kind(), Some(topic.log.clone()));
-    let (protocol, traffic, (consumers, followers)) =
-        (&*protocol, Traffic::new(core.clock().mono()), Default::default());
+    let protocol = &*protocol;
+    let traffic = Traffic::new(core.clock().mono());
+    let (consumers, followers) = Default::default();
     let result = Stream { core, spec, protocol, topic, reader, writer, links, consumers, followers, traffic }
         .run(inputs)
         .await;
@@ -66,7 +67,8 @@ pub(super) async fn serve(
 
 impl Stream<'_> {
     async fn run(mut self, inputs: &Mailbox<Input>) -> Result<Idle, QueueError> {
-        let (clock, mut ticks) = (self.core.clock(), tokio::time::interval(MAINTENANCE_INTERVAL));
+        let clock = self.core.clock();
+        let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
         let mut used_at = clock.mono();
         loop {
             tokio::select! {
@@ -93,8 +95,8 @@ impl Stream<'_> {
 
     async fn stats(&mut self) -> Result<Stats, QueueError> {
         let first = self.reader.first_index().await?;
-        let (ready, consumers) =
-            (self.reader.peek_bounds().stable.saturating_sub(first), self.consumers.len() as u64);
+        let ready = self.reader.peek_bounds().stable.saturating_sub(first);
+        let consumers = self.consumers.len() as u64;
         Ok(self.traffic.complete(Stats { ready, consumers, ..Stats::default() }, self.core.clock().mono()))
     }
 
@@ -149,11 +151,13 @@ impl Stream<'_> {
                 );
             }
             Call::Consume(ConsumerOptions { credit, start, .. }, bytes) => {
-                let (reader, (sender, credit)) =
-                    (self.topic.log.reader().await?, watch::channel((credit.into(), bytes)));
+                let reader = self.topic.log.reader().await?;
+                let (sender, credit) = watch::channel((credit.into(), bytes));
                 let next = locate(&reader, start.unwrap_or(Start::Index(u64::MAX))).await?;
                 answer(Ok(Some(Delivered { index: next, redelivered: false, count: 0 })));
-                let (core, protocol, delivered) = (self.core, self.protocol, self.traffic.delivered.clone());
+                let core = self.core;
+                let protocol = self.protocol;
+                let delivered = self.traffic.delivered.clone();
                 let follower = Follower {
                     core,
                     protocol,

@@ -236,7 +236,8 @@ impl<'a> Task<'a> {
 
     /// A queue that nobody has used since its last maintenance needs the next one only after the idle time.
     fn next_maintenance(&self) -> Mono {
-        let (core, last) = (self.core, self.maintain_at - MAINTENANCE_INTERVAL);
+        let core = self.core;
+        let last = self.maintain_at - MAINTENANCE_INTERVAL;
         let may_end = self.links.is_empty() || (!self.spec.durable && !self.is_at_home);
         if may_end || last < self.used_at + MAINTENANCE_INTERVAL {
             return self.maintain_at;
@@ -262,7 +263,8 @@ impl<'a> Task<'a> {
         {
             return Ok(None);
         }
-        let (stats, now_ms) = (self.stats().await?, self.core.clock().wall_ms());
+        let stats = self.stats().await?;
+        let now_ms = self.core.clock().wall_ms();
         let wait = stats.wake_ms.map_or(Duration::MAX, |at| Duration::from_millis(at.saturating_sub(now_ms)));
         let due = self.now().saturating_add(wait).min(self.delete_at);
         let is_idle = stats.held + stats.dying + stats.polls == 0 && due > self.now() + idle_time;
@@ -360,7 +362,8 @@ impl<'a> Task<'a> {
 
     /// Whether a message fits. Near the limit it waits for the appends in progress, so that the count is exact.
     async fn admit(&mut self, payload: &Bytes) -> Result<bool, QueueError> {
-        let (size, limits) = (u64::from(self.protocol.attributes(payload).size), self.settings);
+        let size = u64::from(self.protocol.attributes(payload).size);
+        let limits = self.settings;
         let length = |it: &Stats| it.ready + if limits.keeps_dead_letters { it.dying } else { 0 };
         let fits = |count, max: Option<u64>| max.is_none_or(|max| count <= max);
         while limits.max_length.or(limits.max_bytes).is_some() {

@@ -31,8 +31,8 @@ impl Traffic {
 
     /// Adds the totals and rates to a queue's counts. Call it regularly while the queue is in use.
     pub(super) fn complete(&mut self, counts: Stats, now: Mono) -> Stats {
-        let (totals, elapsed) =
-            ([self.published, self.delivered.load(Relaxed), self.acked], now.saturating_sub(self.sampled_at));
+        let totals = [self.published, self.delivered.load(Relaxed), self.acked];
+        let elapsed = now.saturating_sub(self.sampled_at);
         if elapsed >= SAMPLE_INTERVAL {
             self.sampled_at = now;
             for (flow, total) in self.sample.iter_mut().zip(totals) {

@@ -98,7 +98,8 @@ impl Transient {
     /// Delivers, expires and drops what it can. Returns after how long it must be called again.
     pub(super) async fn advance(&mut self, clock: &dyn Clock) -> Duration {
         loop {
-            let (now, now_ms) = (clock.mono(), clock.wall_ms());
+            let now = clock.mono();
+            let now_ms = clock.wall_ms();
             self.engine.supply.is_paused = now < self.paused_until;
             let need = self.engine.advance(now_ms, &mut |bytes| {
                 self.paused_until = self.rate.charge(bytes, now);

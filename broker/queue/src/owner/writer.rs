@@ -50,8 +50,8 @@ pub(super) struct Writer {
 impl Writer {
     /// `log` is `None` for a queue in memory.
     pub(super) fn start(core: &Arc<Core>, spec: &QueueSpec, kind: Kind, log: Option<SharedLog>) -> Self {
-        let (jobs, [closing, ended]) =
-            (Mailbox::default(), [(); 2].map(|()| core.tasks().token().child_token()));
+        let jobs = Mailbox::default();
+        let [closing, ended] = [(); 2].map(|()| core.tasks().token().child_token());
         let task = Task {
             core: core.clone(),
             kind,
@@ -59,7 +59,8 @@ impl Writer {
             appender: None,
             rate: QueueRate::publish(core, &spec.topic),
         };
-        let (run, end) = (task.run(jobs.clone(), closing.clone()).boxed(), ended.clone());
+        let run = task.run(jobs.clone(), closing.clone()).boxed();
+        let end = ended.clone();
         core.tasks().spawn("queue writer", OnFailure::Log, async move {
             end.run_until_cancelled(run).await;
             end.cancel();
@@ -120,7 +121,8 @@ struct Task {
 impl Task {
     async fn run(mut self, jobs: Mailbox<Job>, closing: CancellationToken) -> Option<()> {
         loop {
-            let (mut messages, mut flushes) = (VecDeque::new(), Vec::new());
+            let mut messages = VecDeque::new();
+            let mut flushes = Vec::new();
             for job in closing.run_until_cancelled(jobs.take_all()).await? {
                 match job {
                     Job::Publish(message) => messages.push_back(message),
@@ -140,7 +142,8 @@ impl Task {
 
     /// Confirms the messages that the publish rate allows, and returns when it allows more.
     fn confirm_in_memory(&mut self, messages: &mut VecDeque<Publish>) -> Mono {
-        let (now, mut until) = (self.core.clock().mono(), Mono::ZERO);
+        let now = self.core.clock().mono();
+        let mut until = Mono::ZERO;
         while until <= now
             && let Some(message) = messages.pop_front()
         {
@@ -164,7 +167,8 @@ impl Task {
                 Err(_) => return None,
             },
         };
-        let (mut appends, max_time_ms) = (Vec::new(), self.core.clock().wall_ms());
+        let mut appends = Vec::new();
+        let max_time_ms = self.core.clock().wall_ms();
         while (appends.is_empty() || !appender.is_throttled())
             && let Some(message) = messages.pop_front()
         {

@@ -47,7 +47,8 @@ async fn credit_limits_deliveries(it: Fixture) {
 }
 
 async fn bytes_in_transit_are_bounded(it: Fixture) {
-    let (queue, large) = (it.handle(), "x".repeat(600 << 10));
+    let queue = it.handle();
+    let large = "x".repeat(600 << 10);
     let mut worker = Worker::start(&queue, credit(9)).await.unwrap();
     it.publish(&queue, &format!("{large} a")).await;
     assert!(worker.ack_all().await == large);
@@ -58,7 +59,9 @@ async fn bytes_in_transit_are_bounded(it: Fixture) {
 async fn requeued_messages_keep_their_place(it: Fixture) {
     let queue = it.handle();
     it.publish(&queue, "a b c d").await;
-    let (mut seen, unseen, requeued) = (get(&queue).await, get(&queue).await, get(&queue).await);
+    let mut seen = get(&queue).await;
+    let unseen = get(&queue).await;
+    let requeued = get(&queue).await;
     requeued.token.settle(Outcome::Requeue);
     seen.token.mark_sent();
     drop((unseen, seen));
@@ -81,7 +84,8 @@ async fn deliveries_outlive_their_consumer(it: Fixture) {
 }
 
 async fn consumers_are_served_by_priority(it: Fixture) {
-    let (queue, mut workers) = (it.handle(), Vec::new());
+    let queue = it.handle();
+    let mut workers = Vec::new();
     for priority in [0, 1, 0] {
         workers.push(Worker::start(&queue, ConsumerOptions { priority, ..credit(2) }).await.unwrap());
     }
@@ -92,7 +96,8 @@ async fn consumers_are_served_by_priority(it: Fixture) {
 }
 
 async fn an_exclusive_consumer_is_alone(it: Fixture) {
-    let (queue, exclusive) = (it.handle(), ConsumerOptions { exclusive: true, ..credit(1) });
+    let queue = it.handle();
+    let exclusive = ConsumerOptions { exclusive: true, ..credit(1) };
     for (first, second) in [(exclusive, credit(1)), (credit(1), exclusive)] {
         let _first = Worker::start(&queue, first).await.unwrap();
         assert_eq!(Worker::start(&it.handle(), second).await.err(), Some(QueueError::ExclusiveConsumer));
@@ -175,7 +180,8 @@ async fn batches_are_settled_message_by_message(mut it: Fixture) {
 }
 
 async fn requeued_messages_are_found_among_acknowledged_ones(it: Fixture) {
-    let (queue, numbers) = (it.handle(), Vec::from_iter((0..3000).map(|n| n.to_string())));
+    let queue = it.handle();
+    let numbers = Vec::from_iter((0..3000).map(|n| n.to_string()));
     it.publish(&queue, &numbers.join(" ")).await;
     let deliveries = Worker::start(&queue, credit(3000)).await.unwrap().receive().await;
     for (delivery, outcome) in

@@ -75,7 +75,8 @@ async fn moves_neither_lose_nor_repeat_messages(mut it: Fixture) {
 }
 
 async fn broken_connections_neither_lose_nor_repeat_messages(it: Fixture) {
-    let (queue, mut receipts) = (it.handle(), Vec::new());
+    let queue = it.handle();
+    let mut receipts = Vec::new();
     for steps in 0..ROUNDS {
         queue.touch().await.unwrap();
         burst(&it, &queue, &mut receipts, steps).await;
@@ -94,7 +95,8 @@ async fn confirmed_messages_survive_crashes(mut it: Fixture) {
         it.crash(Route::Direct).await;
         elapse(SETTLE_MS).await;
     }
-    let (confirmed, stored) = (confirmed(receipts), without_repeats(numbers(&drain(&it.handle()).await)));
+    let confirmed = confirmed(receipts);
+    let stored = without_repeats(numbers(&drain(&it.handle()).await));
     assert!(stored.is_sorted() && confirmed.iter().all(|number| stored.contains(number)), "{stored:?}");
     match it.route {
         Route::Direct => assert!(
@@ -106,7 +108,9 @@ async fn confirmed_messages_survive_crashes(mut it: Fixture) {
 }
 
 async fn random_faults_lose_no_confirmed_message(mut it: Fixture) {
-    let (mut rng, mut receipts, mut finished) = (Rng::seeded(1), Vec::new(), BTreeSet::new());
+    let mut rng = Rng::seeded(1);
+    let mut receipts = Vec::new();
+    let mut finished = BTreeSet::new();
     for _ in 0..100 {
         let queue = it.handle();
         let mut worker = Worker::start(&queue, credit(15)).await.unwrap();
@@ -284,7 +288,8 @@ async fn only_possible_deliveries_are_marked(mut it: Fixture) {
 
 async fn a_broker_that_returns_drops_its_queues_in_memory(mut it: Fixture) {
     let home = &it.brokers[1].0;
-    (it.spec.auto_delete, it.spec.home) = (true, Home(&home.server.core).id());
+    it.spec.auto_delete = true;
+    it.spec.home = Home(&home.server.core).id();
     let queue = it.handle_on(Route::Forwarded);
     let mut worker = Worker::start(&queue, credit(0)).await.unwrap();
     it.publish(&queue, "old").await;

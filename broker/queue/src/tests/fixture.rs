@@ -89,7 +89,8 @@ impl Fixture {
     /// Hands the bundle over to the other broker, so direct handles become forwarded ones and the reverse.
     pub(super) async fn move_bundle(&mut self) {
         self.brokers.reverse();
-        let (next, topic) = (&self.brokers[0].0, &self.spec.topic);
+        let next = &self.brokers[0].0;
+        let topic = &self.spec.topic;
         let bundle =
             next.server.admin.namespaces().boundaries().of(topic.namespace()).unwrap().bundle_of(topic);
         Box::pin(next.server.admin.balancing().unload(&bundle, Some(&next.id))).await.unwrap();

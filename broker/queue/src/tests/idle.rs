@@ -28,8 +28,8 @@ async fn idle_for_an_hour(it: &Fixture) {
 async fn append(it: &Fixture, body: &str) {
     let appender =
         Logs(&it.brokers[0].0.server.session).appender(&it.spec.topic, Recorder::new()).await.unwrap();
-    let (payload, (reply, stored)) =
-        (encode(it.cluster.clock.wall_ms(), None, 0, body).into(), Reply::channel());
+    let payload = encode(it.cluster.clock.wall_ms(), None, 0, body).into();
+    let (reply, stored) = Reply::channel();
     let batch = NewBatch {
         kind: Kind::Amqp,
         payload,
@@ -60,8 +60,8 @@ async fn only_delivered_messages_are_redelivered(mut it: Fixture) {
 }
 
 async fn messages_and_the_queue_expire_on_time(mut it: Fixture) {
-    (it.spec.settings.message_ttl_ms, it.spec.settings.expires_ms) =
-        (Some(HOUR + 1000), Some(3 * HOUR + 3000));
+    it.spec.settings.message_ttl_ms = Some(HOUR + 1000);
+    it.spec.settings.expires_ms = Some(3 * HOUR + 3000);
     it.handle().touch().await.unwrap();
     idle_for_an_hour(&it).await;
     append(&it, "a").await;

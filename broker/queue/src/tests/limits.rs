@@ -41,7 +41,8 @@ async fn a_queue_outgrows_its_memory(mut it: Fixture) {
 
 async fn the_shorter_time_to_live_applies(mut it: Fixture) {
     it.spec.settings.message_ttl_ms = Some(1000);
-    let (queue, now_ms) = (it.handle(), it.cluster.clock.wall_ms());
+    let queue = it.handle();
+    let now_ms = it.cluster.clock.wall_ms();
     for (ttl_ms, body) in [(Some(500), "a"), (Some(9000), "b"), (None, "c")] {
         queue.publish(encode(now_ms, ttl_ms, 0, body)).await.await.unwrap();
     }
@@ -62,7 +63,8 @@ async fn a_time_to_live_of_zero_needs_a_waiting_consumer(mut it: Fixture) {
 }
 
 async fn a_full_queue_drops_its_head(mut it: Fixture) {
-    (it.spec.settings.max_length, it.spec.settings.max_bytes) = (Some(3), Some(5));
+    it.spec.settings.max_length = Some(3);
+    it.spec.settings.max_bytes = Some(5);
     let queue = it.handle();
     for (sent, dropped) in [("a b c d", "a"), ("long", "b c")] {
         it.publish(&queue, sent).await;
@@ -72,7 +74,8 @@ async fn a_full_queue_drops_its_head(mut it: Fixture) {
 }
 
 async fn a_full_queue_refuses_exactly_the_excess(mut it: Fixture) {
-    (it.spec.settings.max_length, it.spec.settings.overflow) = (Some(2), Overflow::Reject);
+    it.spec.settings.max_length = Some(2);
+    it.spec.settings.overflow = Overflow::Reject;
     let queue = it.handle();
     for _ in 0..2 {
         let receipts = [it.send(&queue, "a").await, it.send(&queue, "b").await, it.send(&queue, "c").await];
@@ -83,7 +86,8 @@ async fn a_full_queue_refuses_exactly_the_excess(mut it: Fixture) {
 }
 
 async fn refused_messages_can_be_dead_lettered(mut it: Fixture) {
-    (it.spec.settings.max_bytes, it.spec.settings.overflow) = (Some(4), Overflow::RejectAndDeadLetter);
+    it.spec.settings.max_bytes = Some(4);
+    it.spec.settings.overflow = Overflow::RejectAndDeadLetter;
     let queue = it.handle();
     it.publish(&queue, "a").await;
     assert_eq!(it.send(&queue, "long").await.await, Err(QueueError::Full));
@@ -130,7 +134,9 @@ async fn an_unused_queue_expires(mut it: Fixture) {
 }
 
 async fn a_pipelining_publisher_keeps_to_the_rate(it: Fixture) {
-    let (owner, queue, mut receipts) = (&it.brokers[0].0.server, it.handle(), Vec::new());
+    let owner = &it.brokers[0].0.server;
+    let queue = it.handle();
+    let mut receipts = Vec::new();
     let rate = (owner.core.config().cluster.clone(), PublishRate { messages: 10, bytes: -1 });
     owner.set_policies(|policies| policies.publish_max_message_rate.extend([rate.clone()])).await;
     for _ in 0..2000 {
@@ -145,7 +151,8 @@ async fn a_pipelining_publisher_keeps_to_the_rate(it: Fixture) {
 }
 
 async fn a_throttled_publisher_delays_only_its_own_calls(it: Fixture) {
-    let (owner, queue) = (&it.brokers[0].0.server, it.handle());
+    let owner = &it.brokers[0].0.server;
+    let queue = it.handle();
     let rate = (owner.core.config().cluster.clone(), PublishRate { messages: 10, bytes: -1 });
     owner.set_policies(|policies| policies.publish_max_message_rate.extend([rate.clone()])).await;
     for _ in 0..199 {

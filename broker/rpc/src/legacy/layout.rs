@@ -130,7 +130,8 @@ impl Layout {
         if self == Self::Unframed {
             out.drain(start..start + 4);
         } else if self == Self::Gateway {
-            let (json, mut frame) = ((&out[start + 4..]).get_u32(), &mut out[start..]);
+            let json = (&out[start + 4..]).get_u32();
+            let mut frame = &mut out[start..];
             let payload = frame.len() as u32 - 8 - json;
             [json, payload].into_iter().for_each(|length| frame.put_u32(length));
         }

@@ -29,7 +29,9 @@ fn parse(layout: Layout, bytes: &[u8]) -> Option<WithBody<Value>> {
 #[test]
 fn frames_are_those_of_the_release() {
     for (layout, json, body, golden) in FRAMES {
-        let (mut message, format, mut out) = (parse(layout, golden).unwrap(), Format(Some(layout)), vec![9]);
+        let mut message = parse(layout, golden).unwrap();
+        let format = Format(Some(layout));
+        let mut out = vec![9];
         assert_eq!((&*message.0.to_string(), &*message.1), (json, body.as_bytes()));
         put_frame(format, &mut out, |out| message.put(format, out));
         assert_eq!(&out[1..], golden);

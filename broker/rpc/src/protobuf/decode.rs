@@ -38,7 +38,8 @@ impl<'de> Field<'de> {
 
     /// Takes any field, which has a number or bytes.
     fn advance(&mut self) -> Option<(WireType, u64, &'de [u8])> {
-        let (kind, input) = (decode_key(&mut self.input).ok()?.1, &mut self.input);
+        let kind = decode_key(&mut self.input).ok()?.1;
+        let input = &mut self.input;
         let number = match kind {
             WireType::Varint | WireType::LengthDelimited => decode_varint(input).ok()?,
             WireType::SixtyFourBit => input.try_get_u64_le().ok()?,
@@ -124,7 +125,8 @@ impl<'de> de::SeqAccess<'de> for Members<'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
-        (self.0.tag, self.0.is_single) = (self.0.tag + 1, false);
+        self.0.tag = self.0.tag + 1;
+        self.0.is_single = false;
         seed.deserialize(&mut self.0).map(Some)
     }
 }

@@ -79,11 +79,14 @@ struct Network(Arc<Rpc>, Option<Mutex<Rng>>);
 
 impl StreamTransport for Network {
     fn open<'a>(&'a self, service: Service, _: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
-        let ([(client, near), (far, server)], owner) = ([256; 2].map(duplex), self.0.clone());
+        let [(client, near), (far, server)] = [256; 2].map(duplex);
+        let owner = self.0.clone();
         let [up, down, delay_s] = [300, 300, 20].map(|max| self.1.as_ref().map(|rng| rng.lock().below(max)));
         let carry = async move {
-            let ((near, mut to_near), (far, mut to_far)) = (split(near), split(far));
-            let (mut near, mut far) = (near.take(up.unwrap_or(u64::MAX)), far.take(down.unwrap_or(u64::MAX)));
+            let (near, mut to_near) = split(near);
+            let (far, mut to_far) = split(far);
+            let mut near = near.take(up.unwrap_or(u64::MAX));
+            let mut far = far.take(down.unwrap_or(u64::MAX));
             futures::future::select(
                 copy(&mut near, &mut to_far).boxed(),
                 copy(&mut far, &mut to_near).boxed(),
@@ -121,7 +124,8 @@ impl Router for Front {
 
 /// Also returns the owner's end of each stream.
 fn start(path: Path, seed: u64) -> (Front, Key, mpsc::Receiver<End>) {
-    let (rpc, (accepted, ends)) = (Rpc::new(1, Box::new(path), TaskGroup::new()), mpsc::channel(8));
+    let rpc = Rpc::new(1, Box::new(path), TaskGroup::new());
+    let (accepted, ends) = mpsc::channel(8);
     let faults = (path == Path::Breaking).then(|| Rng::seeded(seed).into());
     rpc.transport.get_or_init(|| Box::new(Network(rpc.clone(), faults)));
     rpc.serve_in_tasks(&rpc, move |rpc, caller, Echo, end| {
@@ -166,8 +170,10 @@ async fn broken_connections_execute_each_request_once() {
 async fn a_reader_that_pauses_stops_the_sender_and_keeps_the_stream() {
     for path in [Path::Local, Path::Remote, Path::Legacy] {
         let (front, key, mut ends) = start(path, 0);
-        let (mut reader, mut end) = (front.stream(&key, Echo).await.unwrap(), ends.recv().await.unwrap());
-        let (payload, mut sent) = (Bytes::from(vec![7; 64 << 10]), 0);
+        let mut reader = front.stream(&key, Echo).await.unwrap();
+        let mut end = ends.recv().await.unwrap();
+        let payload = Bytes::from(vec![7; 64 << 10]);
+        let mut sent = 0;
         while timeout(HOUR / 60, end.sender.ready()).await.is_ok() {
             end.sender.send(WithBody(sent, payload.clone()));
             sent += 1;
@@ -198,7 +204,8 @@ async fn streams_relays_and_calls_end_when_the_peer_leaves_with_open_connections
     let (front, key, mut ends) = start(Path::Leaving(leaves), 0);
     front.0.link.get_or_init(|| Arc::new(Frozen));
     front.0.serve_relays(Kind::MqttClient, &front.0, |_, stream| pending().map(|()| drop(stream)).boxed());
-    let (mut near, mut far) = (front.stream(&key, Echo).await.unwrap(), ends.recv().await.unwrap());
+    let mut near = front.stream(&key, Echo).await.unwrap();
+    let mut far = ends.recv().await.unwrap();
     let mut relay = front.0.relay(Kind::MqttClient, "").await.unwrap();
     let waits = [
         near.receive().map(|it| it.is_none()).boxed(),

@@ -43,7 +43,8 @@ impl AvroSchema {
     fn of_json(definition: &Value) -> Result<Self, String> {
         let (structure, details) = normalize(definition)?;
         names::skip_library_checks();
-        let (text, root) = (structure.to_string(), Schema::parse(structure).map_err(excerpt)?);
+        let text = structure.to_string();
+        let root = Schema::parse(structure).map_err(excerpt)?;
         Ok(Self { root, structure: text, details, follows_specification: false, has_references: false })
     }
 
@@ -107,8 +108,9 @@ pub(crate) fn json(data: &[u8]) -> Result<Value, String> {
 
 /// Valid JSON without its comments and white space. Keys keep their order, and numbers their digits.
 pub(crate) fn compact(text: &str) -> String {
-    let (mut in_string, mut is_escaped, mut bytes) =
-        (false, false, without_comments(text.as_bytes()).into_owned());
+    let mut in_string = false;
+    let mut is_escaped = false;
+    let mut bytes = without_comments(text.as_bytes()).into_owned();
     bytes.retain(|byte| {
         in_string ^= *byte == b'"' && !is_escaped;
         is_escaped = *byte == b'\\' && !is_escaped;
@@ -119,7 +121,9 @@ pub(crate) fn compact(text: &str) -> String {
 
 /// Replaces `//` and `/* */` comments, which Avro's Java parser allows, with spaces.
 fn without_comments(data: &[u8]) -> Cow<'_, [u8]> {
-    let (mut text, mut at, mut in_string) = (Cow::Borrowed(data), 0, false);
+    let mut text = Cow::Borrowed(data);
+    let mut at = 0;
+    let mut in_string = false;
     while at < data.len() {
         let rest = &data[at..];
         let comment = match rest {

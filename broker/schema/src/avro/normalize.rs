@@ -174,7 +174,8 @@ impl<'a> Normalizer<'a> {
     }
 
     fn fields(&mut self, fields: &'a [Value], record: &str, namespace: &str) -> Result<Value, String> {
-        let (mut normalized, mut details) = (Vec::new(), Vec::new());
+        let mut normalized = Vec::new();
+        let mut details = Vec::new();
         self.depth += 1;
         for field in fields {
             let field = field.as_object().ok_or("a field must be a JSON object")?;

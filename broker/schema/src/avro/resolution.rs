@@ -55,7 +55,8 @@ pub(crate) fn can_read(
     writer: &AvroSchema,
     budget: &mut Budget,
 ) -> Result<(), Unreadable> {
-    let (readers, writers) = (Types::of(reader), Types::of(writer));
+    let readers = Types::of(reader);
+    let writers = Types::of(writer);
     let mut walk = Walk { readers, writers, budget, pairs: Vec::new(), seen: HashSet::new() };
     walk.enqueue(reader.message(), writer.message(), None, None)?;
     let mut next = 0;
@@ -74,7 +75,8 @@ struct Types<'a> {
 
 impl<'a> Types<'a> {
     fn of(definition: &'a AvroSchema) -> Self {
-        let (mut by_name, mut stack) = (HashMap::new(), vec![&definition.root]);
+        let mut by_name = HashMap::new();
+        let mut stack = vec![&definition.root];
         while let Some(schema) = stack.pop() {
             match schema {
                 Schema::Ref { .. } => continue,
@@ -172,7 +174,8 @@ impl<'a> Walk<'a> {
     }
 
     fn compare(&mut self, index: usize) -> Result<(), Unreadable> {
-        let (Pair { reader, writer, .. }, parent) = (self.pairs[index], Some(index));
+        let Pair { reader, writer, .. } = self.pairs[index];
+        let parent = Some(index);
         match (reader, writer) {
             (_, Schema::Union(union)) => {
                 union.variants().iter().try_for_each(|branch| self.enqueue(reader, branch, parent, None))
@@ -201,7 +204,8 @@ impl<'a> Walk<'a> {
             }
             _ if is_similar(reader, writer) => Ok(()),
             _ => {
-                let (written, read) = (describe(writer), describe(reader));
+                let written = describe(writer);
+                let read = describe(reader);
                 Err(self.refusal(index, None, &format!("is written as {written} but read as {read}")))
             }
         }

@@ -222,7 +222,8 @@ fn the_schemas_of_subjects_follow_the_specification() {
     let record = |name: &str, field: &str| {
         named("record", name, &format!(r#""fields": [{{"type": "int", {field}}}]"#))
     };
-    let (symbols, alias) = (r#""symbols": ["A", "B"]"#, r#""aliases": ["x.Old"]"#);
+    let symbols = r#""symbols": ["A", "B"]"#;
+    let alias = r#""aliases": ["x.Old"]"#;
     for (reader, writer, expected) in [
         (record("R", r#""name": "new", "aliases": ["old"]"#), record("x.R", r#""name": "old""#), true),
         (record("New", r#""name": "a""#), record("Old", r#""name": "a""#), false),

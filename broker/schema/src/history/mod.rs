@@ -191,7 +191,8 @@ impl History {
 
     /// Adds a file to the subject, and its imports to subjects with their paths, as Confluent's serializers do.
     async fn add_files(&self, root: FileDescriptor) -> Result<u32, SubjectError> {
-        let (mut added, mut stack) = (HashMap::<String, Version>::new(), vec![root.clone()]);
+        let mut added = HashMap::<String, Version>::new();
+        let mut stack = vec![root.clone()];
         while let Some(file) = stack.last().cloned() {
             let imports: Vec<_> =
                 file.dependencies().filter(|it| !proto_file::is_built_in(it.name())).collect();
@@ -209,10 +210,8 @@ impl History {
                 let name = it.name().to_owned();
                 Reference { subject: name.clone(), version: added[&name].number.into(), name }
             };
-            let (references, subject) = (
-                imports.iter().map(reference).collect(),
-                if file == root { &self.subject } else { file.name() },
-            );
+            let references = imports.iter().map(reference).collect();
+            let subject = if file == root { &self.subject } else { file.name() };
             let version =
                 self.add(subject, Format::Protobuf, proto_file::serialize(&file), references).await?;
             added.insert(file.name().to_owned(), version);

@@ -41,7 +41,8 @@ pub(super) fn header(id: u32, kind: Option<&ValueType>) -> Vec<u8> {
 
 /// Accepts only the shortest notation, so that a message has few headers.
 fn index(input: &mut &[u8]) -> Option<usize> {
-    let (before, zigzag) = (input.len(), decode_varint(input).ok()?);
+    let before = input.len();
+    let zigzag = decode_varint(input).ok()?;
     (zigzag & 1 == 0 && before - input.len() == encoded_len_varint(zigzag)).then_some(zigzag as usize >> 1)
 }
 

@@ -167,8 +167,8 @@ impl<'a> Walk<'a> {
     /// Whether the reader accepts the writer's values of one type.
     fn accepts_type(&mut self, reader: Node<'a>, writer: Node<'a>, name: &'static str) -> Outcome {
         self.budget.spend(1 + cost::of_keywords(reader.value) + cost::of_keywords(writer.value))?;
-        let (pair, before) =
-            ((&raw const *reader.value, &raw const *writer.value, name), self.assumed.1.len());
+        let pair = (&raw const *reader.value, &raw const *writer.value, name);
+        let before = self.assumed.1.len();
         if *reader.value == true
             || *writer.value == false
             || !has_type(writer.value, name)
@@ -265,9 +265,9 @@ impl<'a> Walk<'a> {
         if let Some(excluded) = reader.value.get("not") {
             let written = writer.value.get("not").ok_or_else(|| self.refusal("excludes more values"))?;
             // The writer must exclude all that the reader does.
-            (self.readers, self.writers) = (self.writers, self.readers);
+            std::mem::swap(&mut self.readers, &mut self.writers);
             let outcome = self.within("not", writer.with(written), reader.with(excluded));
-            (self.readers, self.writers) = (self.writers, self.readers);
+            std::mem::swap(&mut self.readers, &mut self.writers);
             outcome?;
         }
         match name {

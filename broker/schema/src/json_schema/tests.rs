@@ -18,9 +18,11 @@ fn object(properties: Value, more: Value) -> Value {
 
 #[test]
 fn a_wider_schema_reads_a_narrower_one_but_not_the_reverse() {
-    let (string, closed, open) =
-        (json!({ "type": "string" }), json!({ "additionalProperties": false }), json!({}));
-    let (one, two) = (json!({ "a": string }), json!({ "a": string, "b": string }));
+    let string = json!({ "type": "string" });
+    let closed = json!({ "additionalProperties": false });
+    let open = json!({});
+    let one = json!({ "a": string });
+    let two = json!({ "a": string, "b": string });
     let list = |value: Value| json!({ "$ref": "#/$defs/n", "$defs": { "n": object(json!({ "next": { "$ref": "#/$defs/n" }, "v": value }), json!({})) } });
     let sealed = json!({ "unevaluatedProperties": false });
     let extended = |own: Value| {

@@ -19,7 +19,8 @@ pub(super) fn can_read(
     if reader.package_name() != writer.package_name() {
         return Err(refusal(writer.package_name(), "is no longer the package"));
     }
-    let (mut written, mut seen): (Vec<_>, _) = (writer.messages().collect(), HashSet::new());
+    let mut written: Vec<_> = writer.messages().collect();
+    let mut seen = HashSet::new();
     while let Some(message) = written.pop() {
         budget.spend_on(message.full_name())?;
         if message.is_map_entry() || !seen.insert(message.full_name().to_owned()) {

@@ -176,7 +176,8 @@ impl Printer {
     }
 
     fn message(&mut self, message: &MessageDescriptor) {
-        let (proto, mut nested) = (message.descriptor_proto(), message.child_messages());
+        let proto = message.descriptor_proto();
+        let mut nested = message.child_messages();
         self.block(&format!("message {}", message.name()), |out| {
             out.option_lines(&message.options());
             let mut printed_oneofs = BTreeSet::new();

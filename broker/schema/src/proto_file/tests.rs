@@ -87,7 +87,8 @@ fn changes_follow_confluents_rules() {
             other => assert_eq!((other, expected), (Ok(()), ""), "{reader}"),
         }
     }
-    let (empty, required) = (compile("message M {}"), compile("message M { required int32 a = 1; }"));
+    let empty = compile("message M {}");
+    let required = compile("message M { required int32 a = 1; }");
     assert!(
         empty.can_read(&required, &mut Budget::default()).is_err()
             && required.can_read(&empty, &mut Budget::default()).is_err()

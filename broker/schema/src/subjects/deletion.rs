@@ -14,7 +14,8 @@ fn selected(name: &str, subject: &Subject, only: Option<Selector>, permanent: bo
     let has_live = subject.visible(false).next().is_some();
     let with_deleted = permanent || !has_live || only != Some(Selector::Latest);
     let found = only.unwrap_or(Selector::Latest).find(name, subject, with_deleted)?;
-    let (is_live, is_one) = (if only.is_some() { !found.deleted } else { has_live }, only.is_some());
+    let is_live = if only.is_some() { !found.deleted } else { has_live };
+    let is_one = only.is_some();
     match (is_live, permanent) {
         (true, true) => Err(SubjectError::NotSoftDeleted(is_one)),
         (false, false) => Err(SubjectError::SoftDeleted(is_one)),
@@ -33,7 +34,8 @@ pub fn delete<'a>(
     Box::pin(async move {
         let _turn = subjects.turn().await;
         for _ in 0..ATTEMPTS {
-            let (mut change, mut subject) = (subjects.begin().await?, subjects.subject(name).await?);
+            let mut change = subjects.begin().await?;
+            let mut subject = subjects.subject(name).await?;
             let versions = selected(name, &subject, only, permanent)?;
             writable(name, subject.settings.within(change.state.settings))?;
             for version in &versions {
@@ -77,7 +79,8 @@ async fn check_unreferenced(
 /// Removes a soft deleted version, if it still exists.
 async fn purge(subjects: &Subjects, name: &str, number: u32) -> Result<()> {
     for _ in 0..ATTEMPTS {
-        let (mut change, mut subject) = (subjects.begin().await?, subjects.subject(name).await?);
+        let mut change = subjects.begin().await?;
+        let mut subject = subjects.subject(name).await?;
         let Some(at) = subject.versions.iter().position(|it| it.number == number && it.deleted) else {
             return Ok(());
         };

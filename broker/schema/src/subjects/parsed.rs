@@ -129,13 +129,15 @@ async fn referenced(subjects: &Subjects, reference: &Reference, with_deleted: bo
     let Reference { subject, version, .. } = reference;
     let missing =
         || Invalid(format!("it refers to version {version} of '{}', which does not exist", excerpt(subject)));
-    let (selector, record) =
-        (Selector::of_number(*version).ok_or_else(missing)?, subjects.subject(subject).await?);
+    let selector = Selector::of_number(*version).ok_or_else(missing)?;
+    let record = subjects.subject(subject).await?;
     selector.find(subject, &record, with_deleted).cloned().map_err(|_| missing())
 }
 
 async fn dependencies(subjects: &Subjects, schema: &Schema) -> Result<Dependencies> {
-    let (mut all, mut seen, mut bytes) = (Vec::new(), HashSet::new(), 0);
+    let mut all = Vec::new();
+    let mut seen = HashSet::new();
+    let mut bytes = 0;
     // A schema's text is pushed below its own references, and is taken after them.
     let mut stack: Vec<_> = schema.references.iter().rev().map(|it| (it.clone(), None)).collect();
     while let Some((reference, text)) = stack.pop() {
@@ -223,7 +225,8 @@ pub(super) async fn conflicts(
     versions: Vec<&Version>,
     rule: Rule,
 ) -> Result<Vec<String>> {
-    let (mut budget, mut bytes) = (Budget::default(), 0);
+    let mut budget = Budget::default();
+    let mut bytes = 0;
     for Version { id, number, .. } in versions {
         let stored = subjects.schema(*id).await?;
         let new = submitted.parsed.clone().map_err(Invalid)?;

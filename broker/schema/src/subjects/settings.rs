@@ -23,8 +23,8 @@ pub async fn configure(
     let _turn = subjects.turn().await;
     for _ in 0..ATTEMPTS {
         let mut change = subjects.begin().await?;
-        let (inherited, mut subject) =
-            (change.state.settings, subjects.subject(name.unwrap_or_default()).await?);
+        let inherited = change.state.settings;
+        let mut subject = subjects.subject(name.unwrap_or_default()).await?;
         let settings = if name.is_some() { &mut subject.settings } else { &mut change.state.settings };
         let before = *settings;
         edit(settings);

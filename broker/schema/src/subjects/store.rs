@@ -83,7 +83,8 @@ impl Subjects {
 
     /// The subjects whose names start with `start`.
     pub(super) async fn subjects(&self, start: &str) -> Result<BTreeMap<String, Subject>> {
-        let (all, mut subjects) = (format!("{}{}", self.prefix, subject_key("")), BTreeMap::new());
+        let all = format!("{}{}", self.prefix, subject_key(""));
+        let mut subjects = BTreeMap::new();
         for record in list_all(&*self.metadata, &format!("{}{}", self.prefix, subject_key(start))).await? {
             subjects
                 .insert(percent_decode(&record.key[all.len()..]).unwrap_or_default(), decode(&record.value)?);
@@ -108,8 +109,8 @@ impl Subjects {
 
     /// Starts a change. It commits only if nothing has changed since, so make all reads after this.
     pub(super) async fn begin(&self) -> Result<Change> {
-        let (guard, key) =
-            (self.namespaces.creation_guard(&self.namespace).await?, format!("{}state", self.prefix));
+        let guard = self.namespaces.creation_guard(&self.namespace).await?;
+        let key = format!("{}state", self.prefix);
         let (state, unchanged) = match self.metadata.get(&key).await? {
             Some(found) => (decode(&found.value)?, Compare::ModRevision(key, found.mod_revision)),
             None => (State::default(), Compare::Absent(key)),

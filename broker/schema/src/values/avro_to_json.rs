@@ -83,7 +83,8 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self, kind: &Value, depth: usize) -> Option<()> {
-        let (types, depth) = (self.types, depth + 1);
+        let types = self.types;
+        let depth = depth + 1;
         match types.describe(kind) {
             _ if depth > DEPTH_MAX || self.out.len() > self.out_max => None,
             ("null", _) => self.put(()),

@@ -48,7 +48,8 @@ impl AvroTypes {
                 let own_namespace = definition["namespace"].as_str().unwrap_or(namespace);
                 let name = qualify(definition["name"].as_str().unwrap_or_default(), own_namespace);
                 let (namespace, short) = name.rsplit_once('.').unwrap_or(("", &name));
-                (definition["namespace"], definition["name"]) = (namespace.into(), short.into());
+                definition["namespace"] = namespace.into();
+                definition["name"] = short.into();
                 // A record may refer to itself.
                 self.named.insert(name.clone(), Value::Null);
                 for kind in field_types(&mut definition) {
@@ -104,7 +105,8 @@ impl AvroTypes {
     pub(crate) fn json_schema(&self) -> Value {
         let record = self.describe(&self.root).1;
         let property = |field: &Value| {
-            let (branches, single) = (field["type"].as_array(), std::slice::from_ref(&field["type"]));
+            let branches = field["type"].as_array();
+            let single = std::slice::from_ref(&field["type"]);
             let types = branches.map_or(single, Vec::as_slice).iter().map(|kind| match self.describe(kind) {
                 (_, definition) if definition.get("logicalType").is_some() => None,
                 (name @ ("null" | "boolean" | "string" | "array"), _) => Some(name),

@@ -104,7 +104,8 @@ impl Writer<'_> {
     fn record(&mut self, fields: &[Value], members: &Map<String, Value>, style: Style) -> Result<(), String> {
         let mut used = 0;
         for field in fields {
-            let (name, kind) = (field["name"].as_str().unwrap_or_default(), &field["type"]);
+            let name = field["name"].as_str().unwrap_or_default();
+            let kind = &field["type"];
             let aliased = || items(&field["aliases"]).iter().find_map(|it| members.get(it.as_str()?));
             let given = members.get(name).or_else(aliased);
             used += usize::from(given.is_some());
@@ -133,7 +134,8 @@ impl Writer<'_> {
         let promoted = tagged.filter(|_| style == Style::Exact).into_iter();
         let promoted = promoted.flat_map(|(_, inner)| (0..branches.len()).map(move |index| (index, inner)));
         let plain = (0..branches.len()).map(|index| (index, value));
-        let (start, mut reason) = (self.out.len(), "the union has no branch".to_owned());
+        let start = self.out.len();
+        let mut reason = "the union has no branch".to_owned();
         for (index, value) in named.into_iter().chain(plain).chain(promoted) {
             self.long(index as i64);
             match self.value(&branches[index], value, style) {

@@ -26,7 +26,8 @@ fn every_kind() -> Value {
 #[test]
 fn the_avro_library_reads_what_is_encoded() {
     let text = r#"{"text":"é","at":-5,"numbers":[1,0.5,true],"colours":{"k":"B"},"id":"ÿa","next":null}"#;
-    let (kind, schema) = (avro(&every_kind()), apache_avro::Schema::parse(every_kind()).unwrap());
+    let kind = avro(&every_kind());
+    let schema = apache_avro::Schema::parse(every_kind()).unwrap();
     let encoded = kind.encode(text).unwrap();
     assert_eq!(kind.to_json(&encoded).unwrap(), text);
     assert_eq!(

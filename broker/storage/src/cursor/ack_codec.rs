@@ -42,7 +42,8 @@ fn as_ranges(bitmap: &RoaringBitmap, limit: usize) -> Option<Vec<u8>> {
     let mut end = 0;
     let mut iter = bitmap.iter();
     while let Some(run) = iter.next_range() {
-        let (first, after) = (u64::from(*run.start()), u64::from(*run.end()) + 1);
+        let first = u64::from(*run.start());
+        let after = u64::from(*run.end()) + 1;
         put_varint(&mut out, first - end);
         put_varint(&mut out, after - first);
         end = after;

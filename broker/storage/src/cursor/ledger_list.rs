@@ -161,7 +161,8 @@ impl Chain {
         if !ids.is_sorted_by(|a, b| a < b) {
             return Err(ChainError::Order);
         }
-        let (log_id, next_ordinal) = (TopicId(stored.log_id), stored.next_ordinal);
+        let log_id = TopicId(stored.log_id);
+        let next_ordinal = stored.next_ordinal;
         Ok(Self { op_id: stored.op_id, log_id, next_ordinal, closed, open })
     }
 }

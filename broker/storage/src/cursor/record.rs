@@ -271,7 +271,8 @@ fn put_cursor(out: &mut Vec<u8>, cursor: &Cursor) {
 }
 
 fn cursor(r: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
-    let (id, topic) = (CursorId(r.varint()?), TopicId(r.varint()?));
+    let id = CursorId(r.varint()?);
+    let topic = TopicId(r.varint()?);
     let subscription =
         SubscriptionName::parse(&r.text()?).map_err(|_| DecodeError::Damaged("invalid subscription name"))?;
     let created_ms = r.varint()?;
@@ -280,7 +281,8 @@ fn cursor(r: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
         1 => true,
         _ => return Err(DecodeError::Damaged("unknown flags")),
     };
-    let (properties, ack_properties) = (r.properties()?, r.numbers()?);
+    let properties = r.properties()?;
+    let ack_properties = r.numbers()?;
     let image = CursorImage { acked: r.acked()?, ack_properties, properties, created_ms, replicated };
     Ok(Cursor { id, topic, subscription, image })
 }
@@ -300,7 +302,9 @@ fn put_delta(out: &mut Vec<u8>, id: CursorId, delta: &Delta) {
 }
 
 fn delta(r: &mut Reader<'_>) -> Result<Delta, DecodeError> {
-    let (floor, holes, batches) = (r.position()?, r.holes()?, r.batches()?);
+    let floor = r.position()?;
+    let holes = r.holes()?;
+    let batches = r.batches()?;
     let ack_properties = match r.byte()? {
         0 => None,
         1 => Some(r.numbers()?),
@@ -335,7 +339,8 @@ impl Packer {
             Record::Delta(id, delta) if delta.size() > CUT_AT => {
                 let batches = delta.batches.iter().map(|(p, b)| (*p, b));
                 self.push_pieces(*id, delta.floor, &delta.holes, batches);
-                let (holes, batches) = (Holes::default(), Vec::new());
+                let holes = Holes::default();
+                let batches = Vec::new();
                 self.push_whole(&Record::Delta(*id, Delta { holes, batches, ..delta.clone() }));
             }
             record => self.push_whole(record),

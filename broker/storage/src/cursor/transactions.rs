@@ -165,8 +165,10 @@ mod tests {
     use geminga_common::rng::Rng;
 
     fn examples() -> Vec<(Key, Value, &'static [u8])> {
-        let (id, at) = (TransactionId { coordinator: 3, number: 9 }, Position::new(LedgerId(7), EntryId(0)));
-        let (owner, mut aborted) = (|| "a".to_owned(), Holes::default());
+        let id = TransactionId { coordinator: 3, number: 9 };
+        let at = Position::new(LedgerId(7), EntryId(0));
+        let owner = || "a".to_owned();
+        let mut aborted = Holes::default();
         aborted.insert_range(at.ledger, 2..5);
         let entries = vec![(at, Batch { size: 3, remaining: [6].into() })];
         vec![

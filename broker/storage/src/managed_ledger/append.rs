@@ -135,7 +135,8 @@ impl Appends {
     /// Drops all entries, and returns their number.
     pub(super) fn drop_all(&mut self) -> u32 {
         let count = (self.queue.len() + self.sent.len()) as u32;
-        (self.queued_messages, self.first_dropped) = (0, self.first_in_flight());
+        self.first_dropped = self.first_in_flight();
+        self.queued_messages = 0;
         self.queue.clear();
         self.sent.clear();
         self.bytes = 0;

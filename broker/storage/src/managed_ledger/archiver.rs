@@ -37,7 +37,8 @@ enum Phase {
 impl Archiver {
     /// The next change of the layout. The previous one must have ended.
     pub(super) fn next(&mut self, cx: &Context, writes: &WritePath) -> Option<LayoutChange> {
-        let (state, version) = (&writes.record.state, writes.record.chain_version);
+        let state = &writes.record.state;
+        let version = writes.record.chain_version;
         let recorded = state.list.layout().upload.as_ref();
         if let Some(pages) = state.list.plan_pages().filter(|_| (cx.deps.may_page)()) {
             return Some(pages);
@@ -70,7 +71,8 @@ impl Archiver {
 
     fn upload(&mut self, cx: &Context, topic: TopicId, (attempt, node): (Attempt, Node)) {
         let Some(tier) = cx.deps.tier.clone() else { return };
-        let (name, pause) = (cx.topic.clone(), BACKOFF.bound(self.failures));
+        let name = cx.topic.clone();
+        let pause = BACKOFF.bound(self.failures);
         self.phase = Phase::Uploading;
         cx.spawn("ledger list upload", async move {
             let stored = tier.put_small(topic, ARCHIVE_NODE, &attempt, encode_node(&node)).await;

@@ -123,7 +123,8 @@ async fn read_back(deps: &Deps, t: &Transaction, in_doubt: bool) -> Result<Outco
         });
     };
     let Ok((state, op_id)) = record::decode(&stored.value) else { return Ok(Outcome::Conflict) };
-    let (state, revision) = (Box::new(state), stored.mod_revision);
+    let state = Box::new(state);
+    let revision = stored.mod_revision;
     if op_id == t.op_id {
         // The topic record's revision may come from a later repair, so read the ledger record's own revision.
         let ledger = match &t.creates {

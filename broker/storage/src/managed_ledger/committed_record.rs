@@ -136,7 +136,8 @@ impl CommittedRecord {
     pub(super) fn adopt(&mut self, stored: &State, revision: Revision) -> bool {
         let ours = self.state.adopt(stored);
         if ours {
-            (self.revision, self.repairs) = (revision, self.repairs + 1);
+            self.revision = revision;
+            self.repairs = self.repairs + 1;
         }
         ours
     }
@@ -173,8 +174,10 @@ impl CommittedRecord {
         mut obsolete: Obsolete,
         op_id: u64,
     ) -> (Transaction, PendingUpdate) {
-        let (deps, deletes) = (&cx.deps, update.deletes);
-        let (now, grace_ms) = (deps.clock.wall_ms(), removal_grace_ms(deps));
+        let deps = &cx.deps;
+        let deletes = update.deletes;
+        let now = deps.clock.wall_ms();
+        let grace_ms = removal_grace_ms(deps);
         let key = deps.keys.topic(&cx.topic);
         obsolete.add_removed(&self.state, &update, now, grace_ms);
         let mut tombstoned = obsolete.ledgers;
@@ -236,9 +239,11 @@ impl CommittedRecord {
     /// Applies a committed update. Returns false if the record was read back and differs by more than a
     /// repair, which means that another owner wrote it.
     pub(super) fn apply(&mut self, deps: &Deps, done: &PendingUpdate, committed: &Committed) -> bool {
-        (self.revision, self.op_id) = (committed.record, done.op_id);
+        self.revision = committed.record;
+        self.op_id = done.op_id;
         self.state.apply(&done.update.change);
-        (self.rolls, self.record_bytes) = (rolls(deps, &self.state, done.record_bytes), done.record_bytes);
+        self.rolls = rolls(deps, &self.state, done.record_bytes);
+        self.record_bytes = done.record_bytes;
         self.chain_version += 1;
         self.state.writer_epoch = deps.owner_epoch;
         let stored = committed.stored.as_ref().filter(|_| !done.update.deletes);

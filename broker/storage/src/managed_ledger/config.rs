@@ -60,9 +60,8 @@ impl Config {
     /// How long the ledger after these may be idle. It is longer if the last two were tiny, and if a longer time
     /// would have joined them.
     pub(super) fn idle_close_after(&self, closed: &[Segment]) -> Duration {
-        let ([.., earlier, last], longer) = (closed, self.idle_close.saturating_mul(IDLE_FACTOR)) else {
-            return self.idle_close;
-        };
+        let [.., earlier, last] = closed else { return self.idle_close };
+        let longer = self.idle_close.saturating_mul(IDLE_FACTOR);
         let between = |from_ms: u64, to_ms: u64| Duration::from_millis(to_ms.saturating_sub(from_ms));
         let is_tiny = |it: &Segment| {
             it.bytes() < TINY_BYTES && between(it.first_publish_ms, it.closed_ms) >= self.idle_close / 2

@@ -21,7 +21,8 @@ pub(super) struct Context {
 impl Context {
     /// Runs `work` until the broker stops, and passes its result to the topic's task.
     pub(super) fn spawn(&self, name: &'static str, work: impl Future<Output = Event> + Send + 'static) {
-        let (events, stop) = (self.events.clone(), self.deps.tasks.token());
+        let events = self.events.clone();
+        let stop = self.deps.tasks.token();
         self.deps.tasks.spawn(name, OnFailure::StopProcess, async move {
             if let Some(event) = stop.run_until_cancelled(work).await {
                 events(event);

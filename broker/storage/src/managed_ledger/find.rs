@@ -99,7 +99,8 @@ async fn search(
 
 /// Returns the id of the target entry, or `entries` if the target lies after this ledger.
 async fn binary_search(source: &LedgerSource, goal: Goal, entries: u64) -> Result<u64, ReadError> {
-    let (mut low, mut high) = (0, entries);
+    let mut low = 0;
+    let mut high = entries;
     while low < high {
         let middle = low + (high - low) / 2;
         match first_not_lost(source, middle, high).await? {

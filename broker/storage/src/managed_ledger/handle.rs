@@ -267,7 +267,8 @@ impl ManagedLedger {
     /// Returns the means to write side ledgers, which [`Self::change_side`] then adds to the topic.
     #[must_use]
     pub fn side_factory(&self) -> SideFactory {
-        let (attributes, target) = (self.cx.attributes(self.state()), self.writes.tail.next_target(&self.cx));
+        let attributes = self.cx.attributes(self.state());
+        let target = self.writes.tail.next_target(&self.cx);
         SideFactory { deps: self.cx.deps.clone(), attributes, target }
     }
 
@@ -361,7 +362,8 @@ impl ManagedLedger {
 
     /// Starts a request, or the read of the ledger list that it needs first.
     fn serve(&mut self, token: Token, request: Waiter) -> ReadOutcome {
-        let (cx, record) = (&self.cx, &self.writes.record);
+        let cx = &self.cx;
+        let record = &self.writes.record;
         if let Some(lookup) = request.lookup(&record.state) {
             self.list_reads.start(cx, record, lookup, Some((token, request)));
             return ReadOutcome::Pending(token);

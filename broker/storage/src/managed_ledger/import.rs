@@ -82,7 +82,8 @@ pub struct Import {
 impl Import {
     /// Creates the topic from a state without ledgers, under a new id. Does nothing if it exists.
     pub async fn create(&self, mut state: State) -> Result<(), ImportError> {
-        let (deps, key) = (&self.deps, self.deps.keys.topic(&self.topic));
+        let deps = &self.deps;
+        let key = self.deps.keys.topic(&self.topic);
         state.topic_id = deps.topic_ids.next(&*deps.meta, &deps.keys).await.map_err(|error| match error {
             RaiseError::Record(error) => ImportError::from(error),
             RaiseError::Meta(error) => error.into(),
@@ -124,7 +125,9 @@ impl Import {
 
     /// Adds a ledger to the end of the log.
     pub async fn add(&self, ledger: ImportedLedger) -> Result<(), ImportError> {
-        let (id, first, last_ms) = (ledger.id(), ledger.first, ledger.last_ms);
+        let id = ledger.id();
+        let first = ledger.first;
+        let last_ms = ledger.last_ms;
         // Only the closed ledger is used, not its description as a side ledger.
         let done = ledger.close(EntryId(0), Bytes::new()).await?;
         let segment = Segment::new(done.side.ledger.clone(), first.first_index, first.timestamp_ms, last_ms);

@@ -85,7 +85,9 @@ impl ListReads {
         {
             return;
         }
-        let (deps, topic, waiters) = (cx.deps.clone(), record.state.list_id(), Vec::from_iter(waiter));
+        let deps = cx.deps.clone();
+        let topic = record.state.list_id();
+        let waiters = Vec::from_iter(waiter);
         self.in_flight.push(InFlight { lookup: lookup.clone(), waiters, version: version(record) });
         let pause = if is_background && self.is_failing { RETRY_PAUSE } else { Duration::ZERO };
         cx.spawn("ledger list read", async move {
@@ -118,7 +120,8 @@ impl ListReads {
             Ok(_) if read.version.0 != record.repairs && !read.lookup.is_archived() => {}
             Ok(ledgers) => {
                 record.state.list.insert(ledgers);
-                (self.since_eviction, self.is_failing) = (self.since_eviction + 1, false);
+                self.since_eviction = self.since_eviction + 1;
+                self.is_failing = false;
             }
             Err(ListError::NoPage(_)) if is_committing => {}
             Err(_) if read.version != version(record) => {}
@@ -139,7 +142,8 @@ impl ListReads {
         let is_due = (self.since_eviction >= READS_PER_EVICTION || self.evicted_at != bounds)
             && self.in_flight.iter().all(|it| it.waiters.is_empty() && it.lookup.is_archived());
         if is_due {
-            (self.since_eviction, self.evicted_at) = (0, bounds);
+            self.since_eviction = 0;
+            self.evicted_at = bounds;
         }
         is_due
     }

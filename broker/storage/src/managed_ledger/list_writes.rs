@@ -35,8 +35,8 @@ pub(super) fn ops(keys: &Keys, (old, new): (&State, &State), change: &Change, no
     let numbers = old.list.start().ledgers..new.list.start().ledgers.min(old.list.layout().archived);
     if !numbers.is_empty() {
         let roots = old.list.layout().roots.iter().filter(|root| root.start.before.ledgers < numbers.end);
-        let (roots, kept) =
-            (roots.cloned().collect(), new.segments().first().and_then(|it| it.offload.attempt()));
+        let roots = roots.cloned().collect();
+        let kept = new.segments().first().and_then(|it| it.offload.attempt());
         let garbage = ArchiveGarbage { topic: old.topic_id, numbers, roots, kept, not_before_ms };
         ops.push(Op::put(keys.archive_garbage(old.topic_id, old.first().ledger.0), garbage.encode()));
     }

@@ -139,7 +139,8 @@ async fn load(
         Err(RecoverError::Metadata(error)) => return Err(error.into()),
         Err(error) => return Err(OpenError::Recovery(error)),
     };
-    let (over, op_id) = ((stored.mod_revision, op_id), rng.next_u64());
+    let over = (stored.mod_revision, op_id);
+    let op_id = rng.next_u64();
     let txn = fold(deps, key, &mut state, over, &recovered, op_id);
     match commit::run(deps, txn).await {
         Outcome::Committed(done) => Ok(opened(state, op_id, done).map(|opened| (opened, Tail::default()))),

@@ -99,7 +99,8 @@ impl ManagedLedger {
     /// The indexes of the durable messages that are not trimmed.
     #[must_use]
     pub fn stored_indexes(&self) -> std::ops::Range<u64> {
-        let (state, end) = (self.state(), self.writes.appends.first_in_flight().unwrap_or(self.next_index()));
+        let state = self.state();
+        let end = self.writes.appends.first_in_flight().unwrap_or(self.next_index());
         let first =
             state.segments().first().map(|it| it.first_index).or(state.open().map(|it| it.first_index));
         first.map_or(end, |first| first.0)..end
@@ -175,7 +176,8 @@ impl ManagedLedger {
 
     /// Records a miss unless the ledgers from `from` to `to`, and of the `entries` after that, are in memory.
     pub fn need_range(&self, from: Position, to: Position, entries: u64) {
-        let (list, to) = (&self.state().list, to.max(from));
+        let list = &self.state().list;
+        let to = to.max(from);
         let run = list.get(self.clamp(from).ledger).map(|first| list.run_from(first.number()));
         let end = (list.start().entries + self.state().rank(to).0).saturating_add(entries);
         if let Some(last) = run.and_then(<[_]>::last).filter(|last| last.after().entries <= end) {
@@ -186,7 +188,8 @@ impl ManagedLedger {
     /// The stats of some ledgers, oldest first.
     #[must_use]
     pub fn ledger_stats(&self, window: LedgerWindow) -> Vec<LedgerStats> {
-        let (state, list) = (self.state(), &self.state().list);
+        let state = self.state();
+        let list = &self.state().list;
         let closed = &list.segments()[..list.segments().partition_point(|it| it.id() <= window.through)];
         let has_open = state.open().is_some_and(|open| open.id <= window.through);
         let end = closed.last().map_or(list.start(), Segment::after).ledgers + u64::from(has_open);
@@ -231,7 +234,9 @@ impl ManagedLedger {
     /// The earliest time at which [`Self::on_tick`] can have an effect, unless an event or a request comes first.
     #[must_use]
     pub fn next_tick(&self) -> Mono {
-        let (writes, state, rolls) = (&self.writes, self.state(), &self.writes.record.rolls);
+        let writes = &self.writes;
+        let state = self.state();
+        let rolls = &self.writes.record.rolls;
         let is_healthy = writes
             .tail
             .writer
@@ -415,9 +420,10 @@ impl ManagedLedger {
     /// The uploads, and the deletions from bookies, that the topic should do now. See [`due`].
     #[must_use]
     pub fn offload_due(&self, rules: &Rules, retry_at: impl Fn(LedgerId) -> Option<u64>) -> Due {
-        let (list, now_ms) = (&self.state().list, self.cx.deps.clock.wall_ms());
-        let (run, end_bytes) =
-            (list.run_from(list.unarchived()), list.start().bytes + self.state().totals().1);
+        let list = &self.state().list;
+        let now_ms = self.cx.deps.clock.wall_ms();
+        let run = list.run_from(list.unarchived());
+        let end_bytes = list.start().bytes + self.state().totals().1;
         let Some(last) = run.last() else { return Due::default() };
         let rules = &rules.with_object_class(self.state().segments(), now_ms);
         let selected = run.iter().rfind(|it| rules.selects(it, end_bytes - it.before.bytes, now_ms));
@@ -455,7 +461,8 @@ impl ManagedLedger {
     /// The upload job for offloading a closed ledger, and a reader for its entries.
     #[must_use]
     pub fn offload_job(&self, ledger: LedgerId) -> Option<(Job, LedgerReader)> {
-        let (tier, segment) = (self.cx.deps.tier.as_ref()?, self.state().segment(ledger)?);
+        let tier = self.cx.deps.tier.as_ref()?;
+        let segment = self.state().segment(ledger)?;
         let attributes = Attributes {
             cluster: tier.cluster.clone(),
             topic: (!tier.config.hide_names).then(|| self.cx.topic.as_str().to_owned()),
@@ -512,7 +519,8 @@ impl ManagedLedger {
         let state = self.state();
         let OffloadState::Prepared(attempt) = &state.segment(*ledgers.first()?)?.offload else { return None };
         let closed = |ledger: &LedgerId| Some((*ledger, state.segment(*ledger)?.closed()));
-        let (topic, attempt) = (state.topic_id, attempt.clone());
+        let topic = state.topic_id;
+        let attempt = attempt.clone();
         let unfinished = Unfinished { topic, attempt, ledgers: ledgers.iter().filter_map(closed).collect() };
         Some((unfinished, ledgers.iter().filter_map(|ledger| self.bookie_reader(*ledger)).collect()))
     }

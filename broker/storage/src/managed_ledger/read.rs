@@ -109,7 +109,8 @@ impl ReadAhead {
             return;
         }
         self.in_flight.insert(from, Fetch { waiters: waiter.into_iter().collect(), window });
-        let (events, source) = (sources.cx.events.clone(), sources.of(from.ledger));
+        let events = sources.cx.events.clone();
+        let source = sources.of(from.ledger);
         let last = sources.state.entries_of(from.ledger).and_then(|n| n.checked_sub(1));
         sources.cx.deps.tasks.spawn("ledger read", OnFailure::StopProcess, async move {
             let had_object = source.has_object();

@@ -48,7 +48,9 @@ pub(super) struct Sources<'a> {
 impl Sources<'_> {
     /// The bookies or offloaded object from which one of the topic's ledgers can be read.
     pub(super) fn of(&self, ledger: LedgerId) -> LedgerSource {
-        let (mut view, mut object, mut lacks_store) = (None, None, false);
+        let mut view = None;
+        let mut object = None;
+        let mut lacks_store = false;
         match (self.writer, self.state.segment(ledger)) {
             (Some(writer), _) if writer.ledger() == ledger => view = Some(writer.view()),
             (_, Some(segment)) => {
@@ -75,7 +77,8 @@ impl Sources<'_> {
 
     fn target(&self, segment: &Segment) -> Option<Target> {
         let object = *segment.offload.object()?;
-        let (ledger, entries) = (segment.id(), segment.entries());
+        let ledger = segment.id();
+        let entries = segment.entries();
         Some(Target { topic: self.state.topic_id, ledger, entries, object })
     }
 

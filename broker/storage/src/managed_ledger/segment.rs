@@ -146,7 +146,8 @@ impl Segment {
     }
 
     pub(super) fn precedes(&self, later: &Self) -> bool {
-        let (end, start) = (self.after(), later.before);
+        let end = self.after();
+        let start = later.before;
         self.id() < later.id()
             && end.ledgers <= start.ledgers
             && end.entries <= start.entries

@@ -306,8 +306,10 @@ impl State {
         open.created = now.saturating_sub(Duration::from_millis(wall_ms.saturating_sub(open.created_ms)));
         open.last_sent = now;
         let Some(last) = last else { return };
-        (open.sent, open.sent_bytes) = (last.id.0 + 1, last.ledger_bytes());
-        (open.confirmed, open.confirmed_bytes) = (open.sent, open.sent_bytes);
+        open.sent = last.id.0 + 1;
+        open.sent_bytes = last.ledger_bytes();
+        open.confirmed = open.sent;
+        open.confirmed_bytes = open.sent_bytes;
         open.first_publish_ms =
             Some(if last.id == EntryId(0) { last.header.timestamp_ms } else { open.created_ms });
         self.last = Some(Position::new(open.id, last.id));

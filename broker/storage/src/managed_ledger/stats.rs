@@ -103,7 +103,8 @@ pub(super) fn entry_time(state: &State, cache: &TopicCache, at: Position) -> Opt
 
 /// The current stats.
 pub(super) fn snapshot(writes: &WritePath, offload: Option<OffloadStats>) -> Stats {
-    let (state, tail) = (&writes.record.state, &writes.tail);
+    let state = &writes.record.state;
+    let tail = &writes.tail;
     let (entries, bytes) = state.totals();
     let open = of_open(writes);
     let name = match (writes.life, state.terminated, tail.writer.is_some()) {
@@ -145,7 +146,8 @@ pub(super) fn of_closed(s: &Segment) -> LedgerStats {
 }
 
 pub(super) fn of_open(writes: &WritePath) -> Option<LedgerStats> {
-    let (state, tail) = (&writes.record.state, &writes.tail);
+    let state = &writes.record.state;
+    let tail = &writes.tail;
     state.open().map(|o| LedgerStats {
         id: o.id,
         entries: o.confirmed,

@@ -93,7 +93,8 @@ impl Tail {
 
     /// When the open ledger must close because of its storage class.
     pub(super) fn class_roll_time(&self, cx: &Context, state: &State) -> Option<Mono> {
-        let (class, open) = (self.writer.as_ref()?.class(), state.open()?);
+        let class = self.writer.as_ref()?.class();
+        let open = state.open()?;
         if class != self.next_target(cx).class() {
             return Some(Mono::ZERO);
         }
@@ -152,8 +153,11 @@ impl Tail {
             return;
         }
         self.next_id = NextId::Requested;
-        let (ledgers, clock) = (cx.deps.ledgers.clone(), cx.deps.clock.clone());
-        let (above, events, target) = (state.highest_ledger(), cx.events.clone(), self.next_target(cx));
+        let ledgers = cx.deps.ledgers.clone();
+        let clock = cx.deps.clock.clone();
+        let above = state.highest_ledger();
+        let events = cx.events.clone();
+        let target = self.next_target(cx);
         let until = clock.mono() + cx.deps.config.metadata_deadline;
         let stop = cx.deps.tasks.token();
         cx.deps.tasks.spawn("ledger id", OnFailure::StopProcess, async move {

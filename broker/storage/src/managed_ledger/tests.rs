@@ -99,7 +99,8 @@ async fn appends_in_flight_at_a_take_over_fail_in_order_and_the_old_handle_is_de
 #[tokio::test]
 async fn a_stolen_record_poisons_before_anything_is_sent() {
     let rig = Rig::new(small());
-    let (mut old, mut new) = (rig.open().await, rig.open().await);
+    let mut old = rig.open().await;
+    let mut new = rig.open().await;
     new.append(0..2).await;
     old.send(100..102);
     assert_eq!(old.poisoned().await, (2, PoisonReason::RecordLost));
@@ -208,7 +209,8 @@ async fn an_idle_ledger_closes_and_still_serves_point_reads_and_searches() {
 #[tokio::test]
 async fn the_cache_of_all_topics_stays_within_its_budget_oldest_first() {
     let budget = CacheBudget::new(10_000);
-    let (a, b) = (cache::TopicCache::new(&budget, 0), cache::TopicCache::new(&budget, 0));
+    let a = cache::TopicCache::new(&budget, 0);
+    let b = cache::TopicCache::new(&budget, 0);
     let entry = |ledger: u64, id: u64| ReadEntry {
         converted_from: None,
         position: Position::new(LedgerId(ledger), EntryId(id)),

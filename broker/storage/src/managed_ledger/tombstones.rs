@@ -14,7 +14,8 @@ use std::time::Duration;
 
 /// Deletes tombstoned ledgers in a background task.
 pub fn delete_ledgers(deps: &Deps, gone: Vec<ClosedLedger>) {
-    let (task, stop) = (deps.clone(), deps.tasks.token());
+    let task = deps.clone();
+    let stop = deps.tasks.token();
     deps.tasks.spawn("ledger deletion", OnFailure::Log, async move {
         for ledger in gone {
             if stop.is_cancelled() {
@@ -54,9 +55,11 @@ async fn delete(deps: &Deps, ledger: &ClosedLedger) -> bool {
 /// # Errors
 /// The tombstones cannot be listed.
 pub async fn sweep_tombstones(deps: &Deps, pause: Duration) -> Result<usize, MetaError> {
-    let (prefix, stop) = (deps.keys.tombstones_prefix(), deps.tasks.token());
+    let prefix = deps.keys.tombstones_prefix();
+    let stop = deps.tasks.token();
     // List the tombstones a page at a time, because there may be as many as there are ledgers.
-    let (mut left, mut pages) = (0, Pages::new(&*deps.meta, &prefix));
+    let mut left = 0;
+    let mut pages = Pages::new(&*deps.meta, &prefix);
     while let Some(page) = pages.next().await? {
         for stored in &page {
             match record::decode_tombstone(&stored.value) {

@@ -404,7 +404,8 @@ impl WritePath {
     /// Starts the oldest queued change, which must be one that leaves the open ledger alone, such as a trim.
     fn change_record(&mut self, cx: &Context) -> bool {
         let Some(job) = self.jobs.pop_front() else { return false };
-        let (mut change, mut obsolete) = (Change::default(), Obsolete::default());
+        let mut change = Change::default();
+        let mut obsolete = Obsolete::default();
         let mut side_close = Txn::default();
         if let Job::Offload(_, changes) = &job
             && let Some(lookup) =
@@ -415,7 +416,8 @@ impl WritePath {
         match &job {
             Job::Trim => {
                 let Some((floor, kept)) = self.trim_limits else { return true };
-                let (state, now) = (&self.record.state, cx.deps.clock.wall_ms());
+                let state = &self.record.state;
+                let now = cx.deps.clock.wall_ms();
                 match state.list.plan_trim(|it| state.may_trim(it, floor, kept, now), TRIM_MAX) {
                     Ok(0) => return true,
                     Ok(count) => change.trim = count,
@@ -439,7 +441,8 @@ impl WritePath {
                 change.side_objects.clone_from(&side.objects);
                 change.side_removed.clone_from(&side.remove);
                 if let Some(added) = &side.add {
-                    (change.side_added, side_close) = (Some(added.side.clone()), added.close.clone());
+                    change.side_added = Some(added.side.clone());
+                    side_close = added.close.clone();
                 }
             }
             Job::Roll(_) | Job::Terminate(_) | Job::Close(_) | Job::Delete(_) => {}
@@ -531,7 +534,8 @@ impl WritePath {
         );
         let (transaction, pending) = self.record.prepare(cx, update, obsolete, self.rng.next_u64());
         self.committing = Some((pending, job));
-        let (deps, events) = (cx.deps.clone(), cx.events.clone());
+        let deps = cx.deps.clone();
+        let events = cx.events.clone();
         cx.deps.tasks.spawn("topic transaction", OnFailure::StopProcess, async move {
             let outcome = commit::run(&deps, transaction).instrument(span.clone()).await;
             if !matches!(outcome, Outcome::Committed(_)) {

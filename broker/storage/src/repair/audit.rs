@@ -146,7 +146,8 @@ impl ReplicaAudit<'_> {
             open = behind.into_iter().map(|(record, (_, last))| (record, Some(last))).collect();
         };
         for (record, (member, last)) in behind {
-            let (bookie, owner) = (member.id, &record.attributes.owner);
+            let bookie = member.id;
+            let owner = &record.attributes.owner;
             let why = format!(
                 "{bookie} has not confirmed all entries up to {last} of this open ledger of {owner}. If \
                  the owning broker has died, another broker closes the ledger for repair in about a minute"

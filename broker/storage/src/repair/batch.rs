@@ -104,7 +104,8 @@ async fn delete_new_copies(
     {
         return Ok(false);
     }
-    let (before, after) = (former_holders::members(&old.fragments), former_holders::members(&new.fragments));
+    let before = former_holders::members(&old.fragments);
+    let after = former_holders::members(&new.fragments);
     for member in after.difference(&before) {
         if let Err(error) = d.bookies.rpc.delete(member, old.id).await {
             tracing::warn!(

@@ -97,7 +97,8 @@ impl Controller {
         let d = &self.deps;
         let mut absences = Absences::default();
         let mut seen = None;
-        let (mut retry, mut recount) = (RETRY.start(), RETRY.start());
+        let mut retry = RETRY.start();
+        let mut recount = RETRY.start();
         let mut full_scan_at = d.clock.mono();
         let mut again = std::collections::BTreeSet::new();
         let mut watched = round::OpenLedgers::new();
@@ -122,7 +123,8 @@ impl Controller {
                 Err(error) => tracing::warn!(%error, "ledger repair scan failed and will be retried"),
             }
             let retry_at = next_attempt(&mut retry, !finished, now);
-            let (mut vanished, mut open_at) = (false, None);
+            let mut vanished = false;
+            let mut open_at = None;
             // Only a successful scan replaces the set of open ledgers to watch.
             if let Ok(found) = done {
                 if found.any_needed {

@@ -62,7 +62,9 @@ pub(super) async fn publish(
     changes: &[Change],
     op_id: OpId,
 ) -> Result<Vec<Published>, MetaError> {
-    let (mut outcomes, mut failures, mut doubt) = (vec![None; changes.len()], 0, None);
+    let mut outcomes = vec![None; changes.len()];
+    let mut failures = 0;
+    let mut doubt = None;
     while failures < ATTEMPTS && outcomes.contains(&None) {
         let Some(owner) = store.get(key).await? else {
             return Ok(outcomes.into_iter().map(|it| it.unwrap_or(Published::Absent)).collect());
@@ -113,7 +115,9 @@ async fn ledger_updates(
     let own_keys: Vec<_> = changes.iter().map(|change| keys.ledger(change.old.id)).collect();
     let reads: Vec<_> = own_keys.iter().map(|key| store.get(key)).collect();
     let own = futures::future::try_join_all(reads).await?;
-    let (mut txn, mut included, mut pages) = (Txn::default(), Vec::new(), BTreeSet::new());
+    let mut txn = Txn::default();
+    let mut included = Vec::new();
+    let mut pages = BTreeSet::new();
     for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, outcome)| outcome.is_none()) {
         let change = &changes[at];
         match (listed.closed(change.old.id), ledger_update(keys, own[at].as_ref(), change, op_id)) {

@@ -209,9 +209,11 @@ impl<'r> Round<'r> {
                 f.bytes += bytes;
             });
         };
-        let (refused, begun) = (Mutex::new(None), d.clock.mono());
+        let refused = Mutex::new(None);
+        let begun = d.clock.mono();
         let note = |bookie: &BookieRef| {
-            let (refused, bookie) = (&refused, bookie.clone());
+            let refused = &refused;
+            let bookie = bookie.clone();
             async move {
                 let noted = note_destination(d, ledger.id, &bookie).await;
                 noted.inspect_err(|error| *refused.lock() = Some(error.clone())) == Ok(true)

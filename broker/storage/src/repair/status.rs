@@ -88,7 +88,8 @@ impl Status {
     /// again.
     pub(super) fn round(&self, due: u64, open_due: u64) -> Option<u64> {
         let mut stats = self.stats.lock();
-        (stats.due, stats.open_due) = (due, open_due);
+        stats.due = due;
+        stats.open_due = open_due;
         if due == 0 {
             stats.stuck.clear();
         }
@@ -113,7 +114,8 @@ mod tests {
     /// The number of log lines is bounded for any number of ledgers and repair scans.
     #[test]
     fn a_thousand_stuck_ledgers_are_not_a_thousand_lines_a_round() {
-        let (status, mut lines) = (Status::default(), 0);
+        let status = Status::default();
+        let mut lines = 0;
         for round in 0..100_u64 {
             let due = 50 * (round + 1);
             for ledger in 0..due {

@@ -41,7 +41,8 @@ pub(super) async fn run(d: &Deps) {
 /// Returns whether all listed copies were deleted.
 pub(super) async fn sweep(d: &Deps) -> Result<bool, MetaError> {
     let prefix = d.keys.surplus_copies_prefix();
-    let (mut pages, mut is_complete) = (Pages::new(&*d.metadata, &prefix), true);
+    let mut pages = Pages::new(&*d.metadata, &prefix);
+    let mut is_complete = true;
     while let Some(page) = pages.next().await? {
         tokio::time::sleep(DELAY).await;
         for records in page.chunks(CONCURRENCY) {

@@ -69,7 +69,8 @@ impl Survey {
         select: Option<Selector<'_>>,
     ) -> Result<Self, MetaError> {
         let holdings = bookies.into_iter().map(|bookie| (bookie, Holdings::default())).collect();
-        let (mut survey, mut open) = (Self { holdings, ..Self::default() }, BTreeMap::new());
+        let mut survey = Self { holdings, ..Self::default() };
+        let mut open = BTreeMap::new();
         // Ledger records come first, so that a ledger that closes during the scan is found in its owner's record.
         for_each(store, &keys.ledgers_prefix(), |stored| match LedgerRecord::decode(&stored.value) {
             Ok(record) if survey.uses(&record) => drop(open.insert(record.id, record)),

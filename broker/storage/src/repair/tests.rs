@@ -65,7 +65,8 @@ struct Scene {
 }
 
 fn entry(ledger: LedgerId, id: u64) -> Entry {
-    let (messages, first_index) = (1, MessageIndex(id));
+    let messages = 1;
+    let first_index = MessageIndex(id);
     let header = Header { kind: Kind::CursorLog, messages, first_index, timestamp_ms: 0, bytes_before: 0 };
     Entry::new(ledger, EntryId(id), header, Bytes::from(format!("{ledger} {id}")))
 }
@@ -156,7 +157,8 @@ impl Scene {
     async fn deps(&self, look: &Scan<'_>) -> Deps {
         let now = self.bookies.refs();
         let one = |(at, bookie): (usize, &BookieRef)| {
-            let (incarnation, address) = (bookie.incarnation, "h:1".to_owned());
+            let incarnation = bookie.incarnation;
+            let address = "h:1".to_owned();
             let live = (!look.dead.contains(&at)).then(|| LiveRecord {
                 incarnation,
                 address: address.clone(),
@@ -383,7 +385,8 @@ async fn a_bookie_that_lost_data_is_released_when_no_ledger_depends_on_it() {
     scene.give(1, 6, 15..=LAST);
     scene.give(2, 6, 0..=LAST);
     let members: Vec<_> = scene.refs.iter().cloned().map(Some).collect();
-    let (five, six) = (scene.record(5, members.clone(), vec![]), scene.record(6, members.clone(), vec![]));
+    let five = scene.record(5, members.clone(), vec![]);
+    let six = scene.record(6, members.clone(), vec![]);
     scene.chain(&[&five, &six], None).await;
     scene.lost_data(2).await;
     let look = Scan { lost_data: Some(2), all: true, ..Scan::default() };
@@ -518,8 +521,8 @@ async fn a_ledger_that_closes_unobserved_is_found_in_its_owners_record() {
     // A bookie that is unreachable and has a newer incarnation than the ledgers name.
     let mut gone = members;
     gone[2].as_mut().unwrap().incarnation.0 += 1;
-    let (five, nine) =
-        (scene.record(5, gone.clone(), vec![range(0, LAST, 2)]), scene.record(9, gone, vec![]));
+    let five = scene.record(5, gone.clone(), vec![range(0, LAST, 2)]);
+    let nine = scene.record(9, gone, vec![]);
     // The ledger has a separate owner, whose record would not otherwise be rechecked.
     let owner = "public/default/0x40000000_0x80000000";
     let attributes = Arc::new(LedgerAttributes { owner: owner.into(), ..(*nine.attributes).clone() });
@@ -545,7 +548,8 @@ async fn a_ledger_that_closes_unobserved_is_found_in_its_owners_record() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     scene.put(Op::put(scene.keys.ledger(LedgerId(5)), five.encode())).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let (log_id, closed) = (TopicId(2), vec![nine.closed().unwrap()]);
+    let log_id = TopicId(2);
+    let closed = vec![nine.closed().unwrap()];
     let folded = Chain { op_id: 78, log_id, next_ordinal: 1, closed, open: None };
     let key = scene.keys.cursor_log(&Bundle::parse(owner).unwrap());
     scene.put(Op::put(key, folded.encode())).await;

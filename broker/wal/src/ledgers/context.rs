@@ -61,7 +61,8 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn deps(&self) -> Result<Arc<Deps>, StoreFailure> {
-        let (mut opened, Host { tier, meta, clock, tasks, config, .. }) = (self.opened.lock(), &self.host);
+        let mut opened = self.opened.lock();
+        let Host { tier, meta, clock, tasks, config, .. } = &self.host;
         if let Some((deps, _)) = &*opened {
             return Ok(deps.clone());
         }

@@ -106,7 +106,8 @@ impl ForeignLog {
     }
 
     pub(super) async fn seal(self: &Arc<Self>, cx: &Context) -> Result<(), WalError> {
-        let (this, pool) = (self.clone(), self.deps.pool.clone());
+        let this = self.clone();
+        let pool = self.deps.pool.clone();
         let seal = async move {
             this.reader.update_from(recover(&this.deps, this.reader.at().wal).await?);
             this.is_sealed.store(true, Release);

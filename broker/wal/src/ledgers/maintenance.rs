@@ -40,7 +40,8 @@ pub(super) async fn run(
 }
 
 async fn collect_own(cx: &Context, wal: &Wal, quiet_rounds: &mut u32) -> Result<(), MetaError> {
-    let (meta, keys) = (&*cx.host.meta, &cx.host.keys);
+    let meta = &*cx.host.meta;
+    let keys = &cx.host.keys;
     if let Some(due) = meta.get(&keys.due_wal(wal.id().0)).await? {
         *quiet_rounds = 0;
         let cleared = clear_due(meta, &due).await;
@@ -58,7 +59,8 @@ async fn collect_own(cx: &Context, wal: &Wal, quiet_rounds: &mut u32) -> Result<
 
 /// Seals the logs of dead brokers, collects the sealed ones, and deletes garbage.
 async fn lead(cx: &Context, foreign: &ForeignLogs) -> Result<(), MetaError> {
-    let (meta, keys) = (&*cx.host.meta, &cx.host.keys);
+    let meta = &*cx.host.meta;
+    let keys = &cx.host.keys;
     let with_id = |stored: Record| Some((WalId(keys.wal_of_key(&stored.key)?), stored));
     let report = |wal: WalId, result: Result<(), WalError>| {
         if let Err(error) = result {

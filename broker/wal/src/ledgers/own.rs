@@ -63,7 +63,8 @@ impl OwnLog {
     }
 
     async fn start(self: Arc<Self>) -> Result<(), StoreFailure> {
-        let (deps, host) = (self.cx.deps()?, &self.cx.host);
+        let deps = self.cx.deps()?;
+        let host = &self.cx.host;
         if self.get().is_some() {
             return Ok(());
         }
@@ -71,7 +72,8 @@ impl OwnLog {
         let wal = Wal::create(&deps, &host.tasks, &host.name).await;
         tracing::info!(wal = format!("{:016x}", wal.id().0), "started a write-ahead log on object storage");
         *self.latest.lock() = Some(wal.clone());
-        let (stop, this) = (host.tasks.token(), self.clone());
+        let stop = host.tasks.token();
+        let this = self.clone();
         host.tasks.spawn("watch the write-ahead log", OnFailure::StopProcess, async move {
             stop.run_until_cancelled(recovery_started(&deps, wal.id())).await;
             wal.stop();

@@ -134,7 +134,8 @@ impl Router {
         ids: RangeInclusive<EntryId>,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, ReadError> {
-        let (first, cx) = (*ids.start(), self.cx.clone());
+        let first = *ids.start();
+        let cx = self.cx.clone();
         let failed = |failure| ReadError::ObjectStore(first, failure);
         let deps = cx.deps().map_err(failed)?;
         let pool = deps.pool.clone();
@@ -161,7 +162,8 @@ impl Router {
         let failed = |failure| RecoverError::ObjectStore(id, failure);
         let open = OpenLedger::decode(&stored.value[..])
             .map_err(|_| failed(failure(WalError::Corrupt(key.clone()))))?;
-        let (wal, deps) = (WalId(open.wal), self.cx.deps().map_err(failed)?);
+        let wal = WalId(open.wal);
+        let deps = self.cx.deps().map_err(failed)?;
         let find_last = async {
             let reader = match self.own.with_id(wal) {
                 Some(own) if own.drain(&[id]).await.is_ok() => own.reader.clone(),
@@ -224,7 +226,8 @@ impl Ledgers for Router {
         }
         let stopped = || failure(WalError::Unavailable("the write-ahead log has stopped".to_owned()));
         let wal = self.own.get().ok_or_else(|| CreateError::ObjectStore(stopped()))?;
-        let ((is_open, reference), key) = (wal.reference(id), self.cx.host.keys.wal_ledger(id));
+        let (is_open, reference) = wal.reference(id);
+        let key = self.cx.host.keys.wal_ledger(id);
         let record = OpenLedger { wal: wal.id().0, attributes: attributes.encode() };
         Ok(CreatePlan {
             id,
@@ -253,7 +256,8 @@ impl Ledgers for Router {
         let Host { bookies, tier, keys, .. } = &self.cx.host;
         let Some(wal) = plan.wal else { return bookies.writer(plan, revision, events) };
         let account = tier.as_ref().map(|it| it.meters.for_tenant(tenant_of(&plan.attributes.owner)));
-        let (key, wal) = (keys.wal_ledger(plan.id), self.own.with_id(wal));
+        let key = keys.wal_ledger(plan.id);
+        let wal = self.own.with_id(wal);
         Box::new(LedgerWriter::open(plan.view(), key, wal, account.unwrap_or_default(), events))
     }
 
@@ -307,7 +311,8 @@ impl Ledgers for Router {
         let Some(wal) = view.wal else { return bookies.delete(view) };
         let deletions = [keys.wal_reference(wal.0, view.id), keys.wal_ledger(view.id)].map(Op::delete);
         let ops = deletions.into_iter().chain([Op::put(keys.due_wal(wal.0), "")]).collect();
-        let (meta, txn) = (meta.clone(), Txn { compares: Vec::new(), ops });
+        let meta = meta.clone();
+        let txn = Txn { compares: Vec::new(), ops };
         Box::pin(async move {
             meta.pace(txn.bytes()).await;
             meta.txn(txn).await.is_ok()

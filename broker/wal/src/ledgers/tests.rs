@@ -50,7 +50,8 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let (clock, blobs) = (Arc::new(ManualClock::at_wall_ms(0)), SimBlobs::default());
+        let clock = Arc::new(ManualClock::at_wall_ms(0));
+        let blobs = SimBlobs::default();
         blobs.tamper("c/geminga.id", |it| it.push(1));
         Self {
             blobs,
@@ -62,7 +63,8 @@ impl Cluster {
     }
 
     fn broker(&self, name: &str) -> Router {
-        let (tasks, keys) = (self.tasks.clone(), Keys::new("c"));
+        let tasks = self.tasks.clone();
+        let keys = Keys::new("c");
         let bookies = LedgerClient::new(LedgerClientDeps {
             rpc: Arc::new(MemoryBookies::new(0)),
             meta: self.meta.clone(),
@@ -162,9 +164,11 @@ async fn read(
 #[tokio::test(start_paused = true)]
 async fn a_live_writer_gives_up_only_the_ledgers_that_another_broker_needs() {
     let cluster = Cluster::new();
-    let (one, other) = (cluster.broker("one"), cluster.broker("other"));
-    let (mut closing, mut taken, mut kept) =
-        (cluster.write(&one).await, cluster.write(&one).await, cluster.write(&one).await);
+    let one = cluster.broker("one");
+    let other = cluster.broker("other");
+    let mut closing = cluster.write(&one).await;
+    let mut taken = cluster.write(&one).await;
+    let mut kept = cluster.write(&one).await;
     let closed = closing.plan_close().unwrap().closed;
     assert_eq!(ClosedLedger::decode(&closed.encode()).as_ref(), Ok(&closed));
     assert_eq!((read(&other, &closed, 0, 250).await, read(&other, &closed, 1, 0).await), (Ok(2), Ok(1)));
@@ -225,7 +229,8 @@ async fn a_ledger_that_is_recovered_before_its_writer_starts_takes_no_entry() {
 #[tokio::test(start_paused = true)]
 async fn an_idle_writer_that_is_sealed_starts_another_log_and_only_one_close_commits() {
     let cluster = Cluster::new();
-    let (one, other) = (cluster.broker("one"), cluster.broker("other"));
+    let one = cluster.broker("one");
+    let other = cluster.broker("other");
     let mut writer = cluster.write(&one).await;
     let late = writer.plan_close().unwrap();
     cluster.running.0.lock().remove("one");
@@ -243,7 +248,8 @@ async fn an_idle_writer_that_is_sealed_starts_another_log_and_only_one_close_com
 #[tokio::test(start_paused = true)]
 async fn maintenance_leaves_only_seals_and_the_check_names_other_objects() {
     let cluster = Cluster::new();
-    let (dead, leader) = (cluster.broker("dead"), cluster.broker("leader"));
+    let dead = cluster.broker("dead");
+    let leader = cluster.broker("leader");
     let views = [cluster.write(&dead).await.view(), cluster.write(&leader).await.view()];
     let maintained = leader.clone();
     cluster.running.0.lock().remove("dead");
@@ -278,7 +284,8 @@ async fn maintenance_leaves_only_seals_and_the_check_names_other_objects() {
 #[tokio::test(start_paused = true)]
 async fn restored_metadata_adopts_the_newest_manifest() {
     let cluster = Cluster::new();
-    let (one, keys) = (cluster.broker("one"), Keys::new("c"));
+    let one = cluster.broker("one");
+    let keys = Keys::new("c");
     let mut writer = cluster.write(&one).await;
     let backup = cluster.meta.list(keys.root(), None, 99).await.unwrap();
     writer.append(vec![entry()]).unwrap();

@@ -59,7 +59,8 @@ impl LedgerWriter {
         account: Arc<Account>,
         events: WriterEvents,
     ) -> Self {
-        let (reports, ledger) = (Arc::<Reports>::default(), view.id);
+        let reports = Arc::<Reports>::default();
+        let ledger = view.id;
         let shared = reports.clone();
         let listener = Arc::new(move |result: Result<Receipt, Stopped>| {
             match result {
@@ -99,7 +100,9 @@ impl Writer for LedgerWriter {
     fn append(&mut self, new: Vec<NewEntry>) -> Result<EntryId, AppendError> {
         let wal = self.wal.as_ref().filter(|_| !self.is_closed);
         let wal = wal.ok_or_else(|| self.failure().unwrap_or(AppendError::Closed))?;
-        let (first, count, mut length) = (self.sent, new.len() as u64, self.length);
+        let first = self.sent;
+        let count = new.len() as u64;
+        let mut length = self.length;
         let number = |(NewEntry { mut header, payload }, id)| {
             header.bytes_before = length;
             let entry = Entry::new(self.view.id, EntryId(id), header, payload);
@@ -108,7 +111,8 @@ impl Writer for LedgerWriter {
         };
         let appended = wal.append(self.view.id, new.into_iter().zip(first..).map(number).collect());
         appended.map_err(|_| self.failure().unwrap_or(AppendError::Fenced))?;
-        (self.sent, self.length) = (first + count, length);
+        self.sent = first + count;
+        self.length = length;
         Ok(EntryId(first))
     }
 

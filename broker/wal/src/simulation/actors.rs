@@ -71,7 +71,8 @@ fn any_ledger(world: &World) -> Option<(LedgerId, super::world::Ledger)> {
 }
 
 async fn write(world: Arc<World>, wal: Arc<Wal>) {
-    let (mut created, pace_ms) = (0, [60, 200, 1500][world.below(3) as usize]);
+    let mut created = 0;
+    let pace_ms = [60, 200, 1500][world.below(3) as usize];
     while is_running(&world) {
         nap(&world, pace_ms).await;
         match (any_ledger(&world), world.below(100)) {
@@ -156,13 +157,16 @@ async fn clean(world: Arc<World>, deps: Arc<Deps>) {
 
 /// A task group that pauses, and may crash, at random times.
 fn process(world: &Arc<World>, may_crash: bool) -> TaskGroup {
-    let (pause, inner) = (Arc::new(Pause::default()), world.clone());
+    let pause = Arc::new(Pause::default());
+    let inner = world.clone();
     let tasks = TaskGroup::with_scheduler(Some(pause.clone()));
     world.tasks.spawn("pauses", OnFailure::StopProcess, async move {
-        let (world, mut state) = (inner, State::Open);
+        let world = inner;
+        let mut state = State::Open;
         while is_running(&world) {
             // Half of the pauses begin soon after a change of the record, when most is in progress.
-            let (version, until_ms) = (world.record(), world.clock.wall_ms() + world.below(30_000));
+            let version = world.record();
+            let until_ms = world.clock.wall_ms() + world.below(30_000);
             let follows_change = world.below(2) == 0 && state != State::Sealed;
             while world.clock.wall_ms() < until_ms
                 && !(follows_change && world.record() != version && world.below(3) == 0)
@@ -186,16 +190,19 @@ fn process(world: &Arc<World>, may_crash: bool) -> TaskGroup {
 
 pub(super) async fn run(seed: u64) -> Report {
     let world = World::new(seed, small_config(), 1..40);
-    let (faults, may_crash) = ([0, 30, 100, 200][world.below(4) as usize], world.below(2) == 0);
+    let faults = [0, 30, 100, 200][world.below(4) as usize];
+    let may_crash = world.below(2) == 0;
     world.state.lock().faults = faults;
     let writer = process(&world, may_crash);
     let wal = Wal::create(&world.deps(), &writer, "writer").await;
-    let (id, sealed_at_ms) = (wal.id(), world.below(RUN_MS - 10_000));
+    let id = wal.id();
+    let sealed_at_ms = world.below(RUN_MS - 10_000);
     writer.spawn("write", OnFailure::StopProcess, write(world.clone(), wal.clone()));
     writer.spawn("operate", OnFailure::StopProcess, operate(world.clone(), wal.clone()));
     for _ in 0..1 + world.below(3) {
-        let (tasks, deps, at_ms) =
-            (process(&world, may_crash), world.deps(), sealed_at_ms + world.below(3000));
+        let tasks = process(&world, may_crash);
+        let deps = world.deps();
+        let at_ms = sealed_at_ms + world.below(3000);
         tasks.spawn("take over", OnFailure::StopProcess, take_over(world.clone(), deps.clone(), id, at_ms));
         tasks.spawn("read", OnFailure::StopProcess, read(world.clone(), Reader::new(&deps, id)));
         process(&world, may_crash).spawn("sweep", OnFailure::StopProcess, clean(world.clone(), deps));
@@ -218,7 +225,8 @@ pub(super) async fn run(seed: u64) -> Report {
 /// Reads everything after the last pause has ended, and then deletes everything.
 pub(super) async fn finish(world: &Arc<World>, wal: WalId) {
     sleep(Duration::from_secs(90)).await;
-    let (deps, ledgers) = (world.direct_deps(), world.live_ledgers());
+    let deps = world.direct_deps();
+    let ledgers = world.live_ledgers();
     while sweep(&deps).await != Ok(0) {
         sleep(Duration::from_secs(1)).await;
     }

@@ -54,7 +54,8 @@ async fn a_thousand_ledgers_share_ten_puts_a_second_and_an_idle_log_makes_no_req
 #[tokio::test(start_paused = true)]
 async fn a_recovery_overtakes_a_writer_that_never_rests() {
     let (world, wal) = start(Config::default(), 1).await;
-    let (writing, writer) = (world.clone(), wal.clone());
+    let writing = world.clone();
+    let writer = wal.clone();
     world.tasks.spawn("write", OnFailure::StopProcess, async move {
         loop {
             append(&writing, &writer, LEDGER, 1);
@@ -114,7 +115,8 @@ async fn recoveries_in_one_process_read_a_slow_store_once() {
 #[tokio::test(start_paused = true)]
 async fn a_damaged_object_is_reported_and_never_ends_a_ledger() {
     let (world, wal) = start(Config::default(), 1).await;
-    let (deps, flip) = (world.deps(), |bytes: &mut Vec<u8>| *bytes.last_mut().unwrap() ^= 1);
+    let deps = world.deps();
+    let flip = |bytes: &mut Vec<u8>| *bytes.last_mut().unwrap() ^= 1;
     append(&world, &wal, LEDGER, 3);
     elapse(1000).await;
     let log = Objects { deps: &deps, wal: wal.id() }.log_key(0);

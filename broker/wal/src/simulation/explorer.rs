@@ -29,11 +29,13 @@ fn ms(count: u64) -> Duration {
 
 /// A writer stores three log objects and flushes, and appends again when its garbage is gone. Two brokers recover its log.
 async fn history(start_ms: u64, faults: Vec<(usize, u64)>) -> (Vec<u64>, Option<String>) {
-    let (world, writer) = (World::new(1, small_config(), 10..11), process());
+    let world = World::new(1, small_config(), 10..11);
+    let writer = process();
     let wal = Wal::create(&world.deps(), &writer, "writer").await;
     assert!(create_ledger(&world, &wal, LEDGER).await);
     world.state.lock().script = Some(Script { faults, choices: Vec::new() });
-    let (id, inner) = (wal.id(), world.clone());
+    let id = wal.id();
+    let inner = world.clone();
     writer.spawn("write", OnFailure::StopProcess, async move {
         for _ in 0..3 {
             append(&inner, &wal, LEDGER, 1);
@@ -45,7 +47,8 @@ async fn history(start_ms: u64, faults: Vec<(usize, u64)>) -> (Vec<u64>, Option<
         let _or_sealed = wal.close().await;
     });
     for delay_ms in [start_ms, start_ms + 30] {
-        let (world, deps) = (world.clone(), world.deps());
+        let deps = world.deps();
+        let world = world.clone();
         process().spawn("recover", OnFailure::StopProcess, async move {
             sleep(ms(delay_ms)).await;
             match recover(&deps, id).await {

@@ -86,7 +86,8 @@ fn request<T: Send + 'static>(
         if fault == Some(1) && scripted.is_none() && world.below(3) == 0 {
             back = Duration::from_millis(world.below(8000));
         }
-        let ((sender, answer), inner) = (tokio::sync::oneshot::channel(), world.clone());
+        let (sender, answer) = tokio::sync::oneshot::channel();
+        let inner = world.clone();
         if fault != Some(0) {
             world.tasks.spawn("request", OnFailure::StopProcess, async move {
                 sleep(there).await;
@@ -109,8 +110,8 @@ impl FaultyBlobs {
         apply: impl for<'a> FnOnce(&'a World, &'a str) -> StoreFuture<'a, T> + Send + 'static,
     ) -> StoreFuture<'static, T> {
         self.0.count("object store requests", 1);
-        let (key, failed) =
-            (key.to_owned(), BlobError::Failed { key: key.to_owned(), reason: "simulated".into() });
+        let failed = BlobError::Failed { key: key.to_owned(), reason: "simulated".into() };
+        let key = key.to_owned();
         // A recovery reads far ahead, where the explorer's writer never gets.
         let is_explored = key.split_once("/log/").is_none_or(|it| it.1.parse::<u64>().unwrap() < 5);
         request(&self.0, is_explored, move |world| async move { apply(&world, &key).await }.boxed())
@@ -218,7 +219,8 @@ impl MetadataStore for FaultyMeta {
         after: Option<&'a str>,
         limit: usize,
     ) -> MetaFuture<'a, Vec<Record>> {
-        let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
+        let prefix = prefix.to_owned();
+        let after = after.map(str::to_owned);
         self.call(move |world| async move { world.meta.list(&prefix, after.as_deref(), limit).await }.boxed())
     }
 

@@ -129,10 +129,11 @@ pub(super) fn small_config() -> Config {
 
 impl World {
     pub(super) fn new(seed: u64, config: Config, latency_ms: std::ops::Range<u64>) -> Arc<Self> {
-        let (clock, state) =
-            (Arc::new(SimClock(Instant::now())), State { latency_ms, ..State::default() }.into());
-        let (meta, keys, rng) =
-            (Arc::new(MemoryStore::new(clock.clone())), Keys::new("c"), Rng::seeded(seed).into());
+        let clock = Arc::new(SimClock(Instant::now()));
+        let state = State { latency_ms, ..State::default() }.into();
+        let meta = Arc::new(MemoryStore::new(clock.clone()));
+        let keys = Keys::new("c");
+        let rng = Rng::seeded(seed).into();
         Arc::new(Self {
             blobs: SimBlobs::default(),
             meta,
@@ -252,8 +253,8 @@ impl World {
 
     pub(super) async fn check_entries(&self, reader: &Reader, ledgers: &[(LedgerId, Ledger)]) {
         for (ledger, known) in ledgers {
-            let (mut next, end) =
-                (0, reader.last_entry(*ledger).map_or(0, |it| it.0 + 1).max(known.acknowledged));
+            let mut next = 0;
+            let end = reader.last_entry(*ledger).map_or(0, |it| it.0 + 1).max(known.acknowledged);
             while next < end
                 && let Some(count) =
                     self.check_read(*ledger, next, reader.read(*ledger, from(next), READ_BYTES).await)
@@ -279,7 +280,8 @@ impl World {
         };
         let any = &history[self.below(history.len() as u64) as usize];
         for value in history.iter().find(has_manifest).into_iter().chain([any]) {
-            let (blobs, meta) = (SimBlobs::default(), MemoryStore::new(self.clock.clone()));
+            let blobs = SimBlobs::default();
+            let meta = MemoryStore::new(self.clock.clone());
             objects.iter().for_each(|(key, bytes)| blobs.tamper(key, |it| it.clone_from(bytes)));
             meta.txn(Txn { compares: Vec::new(), ops: vec![Op::put(self.keys.wal(wal.0), value.clone())] })
                 .await

@@ -28,7 +28,8 @@ impl Content {
         let end = offset + bytes.len() as u64;
         self.len = self.len.max(end);
         self.pages.resize(self.pages.len().max((end as usize).div_ceil(PAGE)), None);
-        let (mut at, mut rest) = (offset as usize, bytes);
+        let mut at = offset as usize;
+        let mut rest = bytes;
         while !rest.is_empty() {
             let within = at % PAGE;
             let (head, tail) = rest.split_at(rest.len().min(PAGE - within));
@@ -37,7 +38,8 @@ impl Content {
                 let page = Arc::make_mut(slot.get_or_insert_with(|| Arc::new([0; PAGE])));
                 page[within..within + head.len()].copy_from_slice(head);
             }
-            (at, rest) = (at + head.len(), tail);
+            at = at + head.len();
+            rest = tail;
         }
     }
 
@@ -45,7 +47,8 @@ impl Content {
         if offset + out.len() as u64 > self.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let (mut at, mut done) = (offset as usize, 0);
+        let mut at = offset as usize;
+        let mut done = 0;
         while done < out.len() {
             let within = at % PAGE;
             let part = (out.len() - done).min(PAGE - within);
@@ -53,7 +56,8 @@ impl Content {
                 Some(page) => out[done..done + part].copy_from_slice(&page[within..within + part]),
                 None => out[done..done + part].fill(0),
             }
-            (at, done) = (at + part, done + part);
+            at = at + part;
+            done = done + part;
         }
         Ok(())
     }
@@ -61,7 +65,8 @@ impl Content {
     /// Zeroes the range and frees the pages that lie entirely within it.
     fn punch(&mut self, offset: u64, len: u64) {
         let end = (offset + len).min(self.len);
-        let (first, last) = ((offset as usize).div_ceil(PAGE), end as usize / PAGE);
+        let first = (offset as usize).div_ceil(PAGE);
+        let last = end as usize / PAGE;
         self.write(&vec![0; end.saturating_sub(offset) as usize], offset);
         for page in first..last {
             self.pages[page] = None;
@@ -225,7 +230,8 @@ impl Image {
             if keep(number) {
                 content.write(&bytes[at..end], offset + at as u64);
             }
-            (at, number) = (end, number + 1);
+            at = end;
+            number = number + 1;
         }
     }
 }

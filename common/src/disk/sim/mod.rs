@@ -173,7 +173,8 @@ impl SimDisk {
 
     fn fail_sync(&self, n: u64, of: Option<&'static str>, disk_full: bool) {
         let faults = &mut self.state.lock().faults;
-        (faults.sync_error_in, faults.sync_error_of) = (Some(n), of);
+        faults.sync_error_in = Some(n);
+        faults.sync_error_of = of;
         faults.sync_reports_full = disk_full;
     }
 
@@ -581,7 +582,8 @@ impl DiskFile for SimFile {
         let mut state = self.state.lock();
         let len = state.live.files.get(&self.file).map_or(0, |f| f.len);
         state.reserve((offset + buf.len() as u64).saturating_sub(len))?;
-        let (file, bytes) = (self.file, Arc::from(buf));
+        let file = self.file;
+        let bytes = Arc::from(buf);
         let written = pages(offset, buf.len());
         state.faults.bad_pages.retain(|(of, page)| *of != file || !written.contains(page));
         if self.mode != OpenMode::JournalDirect {

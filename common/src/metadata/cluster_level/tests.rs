@@ -56,7 +56,8 @@ impl Cluster {
 
 #[tokio::test]
 async fn only_a_cluster_without_keys_starts_at_the_current_level() {
-    let (new, old) = (Cluster::new(), Cluster::new());
+    let new = Cluster::new();
+    let old = Cluster::new();
     new.write(vec![Op::put(Keys::new("c2").cluster_id(), "another cluster's")]).await;
     old.start("b1", Level(0)).await.unwrap();
     for (cluster, expected) in [(new, CURRENT), (old, Level(0))] {
@@ -67,7 +68,8 @@ async fn only_a_cluster_without_keys_starts_at_the_current_level() {
 
 #[tokio::test]
 async fn the_level_rises_only_after_the_last_node_is_upgraded() {
-    let (cluster, names) = (Cluster::new(), ["h:1", "b1", "b2"]);
+    let cluster = Cluster::new();
+    let names = ["h:1", "b1", "b2"];
     for name in names {
         cluster.start(name, Level(0)).await.unwrap();
     }
@@ -94,7 +96,8 @@ async fn a_rollback_voids_the_announcement() {
 
 #[tokio::test]
 async fn a_stopped_bookie_blocks_until_it_is_removed() {
-    let (cluster, id) = (Cluster::new(), BookieId::new("b1").unwrap());
+    let cluster = Cluster::new();
+    let id = BookieId::new("b1").unwrap();
     cluster.start("b1", Level(0)).await.unwrap();
     cluster.start("b2", CURRENT).await.unwrap();
     assert!(cluster.survey().await.nodes.iter().all(|node| !node.running));

@@ -117,7 +117,8 @@ impl Compactor {
         for (from, to) in [(vec![0], ALL_CLUSTERS.as_bytes().to_vec()), (end_of(ALL_CLUSTERS), vec![0])] {
             let call = |client: &Client| {
                 let options = GetOptions::new().with_range(to.clone()).with_keys_only().with_limit(1);
-                let (mut kv, from) = (client.kv_client(), from.clone());
+                let mut kv = client.kv_client();
+                let from = from.clone();
                 async move { kv.get(from, Some(options)).await }
             };
             match store.calls.idempotent(call).await {
@@ -163,7 +164,8 @@ impl Compactor {
         match store.compact_to(due).await {
             Ok(()) => {
                 if let Some((_, written)) = by_size {
-                    (self.written_before, self.smallest) = (written, used);
+                    self.written_before = written;
+                    self.smallest = used;
                     store.pacer.compacted(written);
                 }
                 Ok(Some(due))

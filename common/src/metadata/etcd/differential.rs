@@ -87,7 +87,8 @@ impl Pair {
             Ok(TxnOutcome::Committed(revision)) => revision.0,
             other => panic!("{other:?}"),
         };
-        let (mut in_memory, mut in_etcd) = (Txn::default(), Txn::default());
+        let mut in_memory = Txn::default();
+        let mut in_etcd = Txn::default();
         for _ in 0..self.rng.below(3) {
             let (a, b) = self.compare(newest);
             in_memory.compares.push(a);
@@ -133,7 +134,8 @@ impl Pair {
         let moved = |record: Record| Record { mod_revision: self.in_etcd(record.mod_revision), ..record };
         let expected = self.memory.get(key).await.unwrap().map(moved);
         assert_eq!(self.etcd.get(key).await.unwrap(), expected);
-        let (prefix, after) = (self.pick(&["", "a", "a/", "b", "zz"]), self.pick(&KEYS));
+        let prefix = self.pick(&["", "a", "a/", "b", "zz"]);
+        let after = self.pick(&KEYS);
         let after = Some(after).filter(|_| self.rng.below(2) == 0);
         let limit = self.rng.below(5) as usize;
         let moved = |record: Record| Record { mod_revision: self.in_etcd(record.mod_revision), ..record };
@@ -192,7 +194,8 @@ impl Pair {
 
 async fn scripts_on(version: &str, first_seed: u64) {
     let Some(binary) = find("the store in memory against etcd", Some(version)) else { return };
-    let (mut server, tasks) = (Some(LocalEtcd::start(&binary)), TaskGroup::new());
+    let mut server = Some(LocalEtcd::start(&binary));
+    let tasks = TaskGroup::new();
     for seed in first_seed..first_seed + SCRIPTS {
         let etcd = server.take().expect("the previous script returned the server");
         let store = super::tests::connect(&etcd, &tasks).await;

@@ -88,7 +88,8 @@ impl Members {
     }
 
     async fn first_route(&self) -> Route {
-        let (begun, mut reminders) = (Instant::now(), Reminders::default());
+        let begun = Instant::now();
+        let mut reminders = Reminders::default();
         let mut found = select_all((0..self.members.len()).map(|member| self.until_healthy(member).boxed()));
         loop {
             let waited = begun.elapsed();
@@ -111,7 +112,8 @@ impl Members {
         if let Some(error) = refusal {
             return ConnectError::Refused { endpoints, error, prefix: self.prefix.clone() };
         }
-        let (waited, last) = (config.start_timeout.as_secs_f32(), self.describe_failures());
+        let waited = config.start_timeout.as_secs_f32();
+        let last = self.describe_failures();
         let error = format!("waited {waited} s; is it running, and is this its client URL? Details: {last}");
         ConnectError::NoAnswer { endpoints, error }
     }
@@ -202,7 +204,8 @@ impl Members {
             let old = self.route();
             let route = self.next_route(old).await;
             if route.member != old.member {
-                let (from, to) = (&self.member(old).url, &self.member(route).url);
+                let from = &self.member(old).url;
+                let to = &self.member(route).url;
                 tracing::warn!(%from, %to, "etcd member is slow or unreachable; switched to another");
             }
             self.state.send_replace(State { route, suspect_since: None });

@@ -200,7 +200,8 @@ impl LocalEtcd {
     }
 
     fn spawn(&mut self) {
-        let (client, peer) = (self.url(), format!("http://127.0.0.1:{}", self.ports.1));
+        let client = self.url();
+        let peer = format!("http://127.0.0.1:{}", self.ports.1);
         let child = Command::new(&self.binary)
             .args(["--name", &self.name(), "--log-level", "error", "--heartbeat-interval", "100"])
             .args(["--election-timeout", "1000", "--data-dir"])

@@ -76,6 +76,7 @@ pub(super) fn read_header(
     client: &Client,
     key: &str,
 ) -> impl Future<Output = Result<GetResponse, Error>> + use<> {
-    let (mut kv, key) = (client.kv_client(), key.to_owned());
+    let mut kv = client.kv_client();
+    let key = key.to_owned();
     async move { kv.get(key, Some(GetOptions::new().with_keys_only())).await }
 }

@@ -138,12 +138,14 @@ impl EtcdStore {
     /// If the configuration is invalid, no member responds, or etcd refuses access.
     pub async fn connect(config: Config, tasks: &TaskGroup) -> Result<Self, ConnectError> {
         let (send, started) = tokio::sync::oneshot::channel();
-        let (stop, quota_bytes) = (tasks.token(), config.quota_bytes);
+        let stop = tasks.token();
+        let quota_bytes = config.quota_bytes;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| {
             ConnectError::Config(format!("cannot create the async runtime for etcd: {error}"))
         })?;
-        let (handle, until) = (runtime.handle().clone(), stop.clone());
+        let handle = runtime.handle().clone();
+        let until = stop.clone();
         tasks.thread("etcd-client", OnFailure::StopProcess, move || {
             runtime.block_on(async move {
                 // Connections belong to the runtime on which they are made.
@@ -157,7 +159,9 @@ impl EtcdStore {
         });
         let stopped = |_| ConnectError::Config("shutting down".to_owned());
         let members = started.await.map_err(stopped)??;
-        let (timeout, calls, quota) = (members.call_timeout, Calls { members }, Arc::<Quota>::default());
+        let timeout = members.call_timeout;
+        let calls = Calls { members };
+        let quota = Arc::<Quota>::default();
         Ok(Self {
             reads: Batcher::new(ReadBatch(calls.clone()), tasks.clone(), handle.clone(), timeout),
             txns: Batcher::new(
@@ -268,12 +272,15 @@ impl EtcdStore {
         page: usize,
     ) -> Result<Vec<Record>, Failure> {
         let mut records: Vec<Record> = Vec::new();
-        let (mut from, mut revision) = (start.to_vec(), 0);
+        let mut from = start.to_vec();
+        let mut revision = 0;
         loop {
             let wanted = page.min(limit - records.len());
             let options = range.clone().with_limit(wanted as i64).with_revision(revision);
             let call = |client: &Client| {
-                let (mut kv, from, options) = (client.kv_client(), from.clone(), options.clone());
+                let mut kv = client.kv_client();
+                let from = from.clone();
+                let options = options.clone();
                 async move { kv.get(from, Some(options)).await }
             };
             let mut answer = self.calls.idempotent(call).await?;

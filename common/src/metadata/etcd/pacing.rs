@@ -58,7 +58,8 @@ pub(super) struct Pacer {
 
 impl Pacer {
     pub(super) fn new(calls: Calls, configured_quota: u64) -> Self {
-        let (now, rate) = (Instant::now(), rate(0.0, configured_quota as f64));
+        let now = Instant::now();
+        let rate = rate(0.0, configured_quota as f64);
         let bucket = Bucket { tokens: rate, rate, filled: now, measure_at: now }.into();
         Self {
             calls,

@@ -40,7 +40,8 @@ impl Quota {
     /// Records and logs that etcd answered a transaction with NOSPACE (quota reached). Returns the error for
     /// that transaction's caller.
     pub(super) fn exceeded(&self) -> MetaError {
-        let (now, mut state) = (Instant::now(), self.0.lock());
+        let now = Instant::now();
+        let mut state = self.0.lock();
         let exceeded =
             state.get_or_insert(Exceeded { first: now, last: now, reminders: Reminders::default() });
         exceeded.last = now;

@@ -40,7 +40,8 @@ fn emptied(etcd: &LocalEtcd, tasks: &TaskGroup) -> EtcdStore {
 
 async fn conformance_on(version: &str) {
     let Some(binary) = find("conformance of the etcd store", Some(version)) else { return };
-    let (etcd, tasks) = (LocalEtcd::start(&binary), TaskGroup::new());
+    let etcd = LocalEtcd::start(&binary);
+    let tasks = TaskGroup::new();
     let advance = || -> Box<dyn Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync> { Box::new(wait) };
     conformance::run(|| Fixture {
         store: Arc::new(emptied(&etcd, &tasks)),
@@ -164,7 +165,8 @@ async fn a_lost_watch_revision_is_a_resync() {
 #[tokio::test]
 async fn a_deletion_at_the_compacted_revision_is_not_skipped() {
     let Some(binary) = find("a watch on an old etcd", Some("3.4")) else { return };
-    let (etcd, tasks) = (LocalEtcd::start(&binary), TaskGroup::new());
+    let etcd = LocalEtcd::start(&binary);
+    let tasks = TaskGroup::new();
     let store = connect(&etcd, &tasks).await;
     let run = |op| store.txn(Txn { compares: vec![], ops: vec![op] });
     let TxnOutcome::Committed(seen) = run(Op::put("w/1", "a")).await.unwrap() else { panic!() };

@@ -125,8 +125,8 @@ impl EtcdStore {
         let mut guesses = self.first_guesses(&txn);
         for _ in 0..ATTEMPTS {
             let call = |client: &etcd::Client| {
-                let (mut kv, request) =
-                    (client.kv_client(), request(&txn, &guesses, &self.calls.members.prefix));
+                let mut kv = client.kv_client();
+                let request = request(&txn, &guesses, &self.calls.members.prefix);
                 async move { kv.txn(request).await }
             };
             let answer = self.calls.at_most_once(call).await.map_err(|f| self.error_of(f, &txn))?;

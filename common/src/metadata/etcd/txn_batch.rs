@@ -45,9 +45,11 @@ impl Batch for TxnBatch {
     }
 
     fn selector() -> impl FnMut(&Self::Call) -> bool {
-        let (mut compared, mut written) = (HashSet::<String>::new(), HashSet::<String>::new());
+        let mut compared = HashSet::<String>::new();
+        let mut written = HashSet::<String>::new();
         move |(txn, _)| {
-            let (reads, writes) = (txn.compares.iter().map(Compare::key), txn.ops.iter().map(Op::key));
+            let reads = txn.compares.iter().map(Compare::key);
+            let writes = txn.ops.iter().map(Op::key);
             let conflicts = reads.clone().chain(writes.clone()).any(|key| written.contains(key))
                 || writes.clone().any(|key| compared.contains(key));
             if !conflicts {
@@ -63,8 +65,8 @@ impl Batch for TxnBatch {
             let nested = txns
                 .iter()
                 .map(|(txn, guesses)| TxnOp::txn(request(txn, guesses, &self.calls.members.prefix)));
-            let (mut kv, request) =
-                (client.kv_client(), etcd::Txn::new().and_then(nested.collect::<Vec<_>>()));
+            let mut kv = client.kv_client();
+            let request = etcd::Txn::new().and_then(nested.collect::<Vec<_>>());
             async move { kv.txn(request).await }
         };
         let unknown = |why: &str| Some(Err(MetaError::Unknown(why.to_owned())));

@@ -39,7 +39,8 @@ pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: Cance
     let mut retries = BACKOFF.start();
     let mut resync = calls.members.resync.subscribe();
     loop {
-        let (before, route) = (last, calls.members.route());
+        let before = last;
+        let route = calls.members.route();
         let end = tokio::select! {
             () = stop.cancelled() => return,
             () = sender.closed() => return,

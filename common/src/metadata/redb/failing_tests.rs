@@ -259,7 +259,8 @@ struct Counts {
 
 impl World {
     async fn new(seed: u64) -> Self {
-        let (disk, clock) = (Failing::new(), Arc::new(ManualClock::default()));
+        let disk = Failing::new();
+        let clock = Arc::new(ManualClock::default());
         let running = start(&disk, &clock);
         let events = running.store.watch("").await.unwrap();
         let lease = running.store.lease_grant(Duration::from_secs(3600)).await.unwrap();

@@ -154,9 +154,11 @@ impl Outage {
             if self.ended.is_none_or(|ended| now.saturating_sub(ended) >= STEADY) {
                 self.failures = 0;
             }
-            (self.began, self.operator_alerted) = (now, false);
+            self.began = now;
+            self.operator_alerted = false;
         }
-        (self.phase, self.reopen_at) = (Phase::Closed, now);
+        self.phase = Phase::Closed;
+        self.reopen_at = now;
         self.count(reason, now);
         if begins { LogAction::Failed } else { LogAction::Nothing }
     }
@@ -231,7 +233,8 @@ mod tests {
         let mut outage = Outage::default();
         outage.failed(full(), ms(0));
         outage.reopened();
-        let (mut now, mut pauses) = (ms(0), Vec::new());
+        let mut now = ms(0);
+        let mut pauses = Vec::new();
         for _ in 0..9 {
             assert_eq!(outage.due(now), Some(Due::Trial));
             assert_eq!(outage.failed(full(), now), LogAction::Nothing, "an outage is logged once");

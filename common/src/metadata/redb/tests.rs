@@ -130,7 +130,8 @@ async fn corruption_after_a_crash_never_rolls_back_a_commit() {
 
     let written =
         killed.chunks(4096).zip(before.chunks(4096)).enumerate().filter(|(_, (now, then))| now != then);
-    let (mut refused, mut whole) = (0, 0);
+    let mut refused = 0;
+    let mut whole = 0;
     for (page, (now, then)) in written {
         let mut damaged = killed.clone();
         // Do not corrupt the first 64 bytes of the file. They select redb's current commit and have no

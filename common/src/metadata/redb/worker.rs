@@ -272,7 +272,8 @@ impl Worker {
             let why = self.why();
             return held.into_iter().for_each(|held| held.fail(MetaError::Unavailable(why.clone())));
         }
-        (self.revision, self.leases) = (draft.revision, draft.leases);
+        self.revision = draft.revision;
+        self.leases = draft.leases;
         for changes in &draft.changes {
             self.watches.notify(changes);
         }

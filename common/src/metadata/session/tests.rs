@@ -46,7 +46,8 @@ async fn a_lost_lease_is_reported_and_a_new_generation_begins() {
 
 #[tokio::test]
 async fn a_suspended_session_takes_no_lease_until_it_is_resumed() {
-    let (clock, tasks) = (Arc::new(ManualClock::default()), TaskGroup::new());
+    let clock = Arc::new(ManualClock::default());
+    let tasks = TaskGroup::new();
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let session = Session::start(store.clone(), clock, settings(SECOND), &tasks).await.unwrap();
     session.suspend().await;
@@ -75,7 +76,8 @@ impl MetadataStore for Delaying {
 
 #[tokio::test]
 async fn a_late_write_of_an_earlier_attempt_does_not_take_the_keys() {
-    let (clock, tasks) = (Arc::new(ManualClock::default()), TaskGroup::new());
+    let clock = Arc::new(ManualClock::default());
+    let tasks = TaskGroup::new();
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let delaying = Arc::new(Delaying { store: store.clone(), kept: Mutex::default() });
     Session::start(delaying.clone(), clock.clone(), settings(SECOND), &tasks).await.unwrap_err();

@@ -44,7 +44,8 @@ impl Fixture {
         let version1 = element(0x30, &[signed, element(0x30, algorithm), signature].concat());
         let mut roots = RootCertStore::empty();
         roots.add(trusted.clone()).unwrap();
-        let (roots, algorithms) = (Arc::new(roots), provider().signature_verification_algorithms);
+        let roots = Arc::new(roots);
+        let algorithms = provider().signature_verification_algorithms;
         let standard =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build().unwrap();
         Self { key, trusted, version1, verifier: Arc::new(Verifier { standard, roots, algorithms }) }
@@ -72,7 +73,8 @@ fn the_validity_and_the_key_of_the_issuer_are_checked() {
 
 #[tokio::test]
 async fn a_client_must_hold_the_key_of_its_certificate() {
-    let (it, other_key) = (Fixture::new(), KeyPair::generate().unwrap());
+    let it = Fixture::new();
+    let other_key = KeyPair::generate().unwrap();
     for version in rustls::ALL_VERSIONS {
         for (key, is_accepted) in [(&it.key, true), (&other_key, false)] {
             let server = ServerConfig::builder_with_provider(provider())

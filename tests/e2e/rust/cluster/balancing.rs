@@ -43,7 +43,8 @@ fn bundles_move_and_split_and_outlive_their_brokers() -> Result<()> {
     publish(&cluster.pulsar, "a", 0..10)?;
     // These leases outlast every timeout of the test, so waiting for one fails it.
     let start = || Second::start_with(&cluster, &[("GEMINGA_BROKER_LEASE_MS", "120000")]);
-    let (second, third) = (start()?, start()?);
+    let second = start()?;
+    let third = start()?;
     let leader =
         request(&format!("http://{}", name_of(&second)?), "GET", "/admin/v2/brokers/leaderBroker", "")?;
     ensure!(leader.contains(&format!(r#""serviceUrl":"{}""#, cluster.http)), "{leader}");
@@ -90,8 +91,8 @@ fn an_isolation_policy_moves_a_namespace_and_keeps_it_there() -> Result<()> {
     let settings = [("GEMINGA_BROKER_SERVICE_BALANCER_INTERVAL_MS", "100")];
     let Some(cluster) = Cluster::up_with("isolation", &settings)? else { return Ok(()) };
     keep(&cluster.pulsar)?;
-    let (second, path) =
-        (Second::start_with(&cluster, &[])?, "/admin/v2/clusters/local/namespaceIsolationPolicies");
+    let second = Second::start_with(&cluster, &[])?;
+    let path = "/admin/v2/clusters/local/namespaceIsolationPolicies";
     let policy = |primary: &str| {
         let parameters = json!({"min_limit": "1", "usage_threshold": "100"});
         let failover = json!({"policy_type": "min_available", "parameters": parameters});

@@ -26,7 +26,9 @@ fn expect(cluster: &Cluster, flags: &[&str], success: bool, texts: &[&str]) -> R
 #[test]
 fn the_level_is_raised_only_when_all_nodes_support_it_and_older_nodes_are_refused() -> Result<()> {
     let Some(mut cluster) = Cluster::up("the cluster level")? else { return Ok(()) };
-    let (runtime, tasks, keys) = (Runtime::new()?, TaskGroup::new(), Keys::new("local"));
+    let runtime = Runtime::new()?;
+    let tasks = TaskGroup::new();
+    let keys = Keys::new("local");
     let store =
         runtime.block_on(EtcdStore::connect(Config::plain(vec![cluster.address("etcd")?]), &tasks))?;
     let write = |op| runtime.block_on(store.txn(Txn { compares: Vec::new(), ops: vec![op] }));

@@ -163,9 +163,10 @@ fn idle_topics_and_cursor_logs_leave_a_draining_bookie() -> Result<()> {
 #[test]
 fn ledgers_follow_persistence_policies_and_bookie_affinity() -> Result<()> {
     let Some(scene) = Scene::new("persistence and affinity")? else { return Ok(()) };
-    let (policy, affinity) =
-        (format!("{NAMESPACE}/persistence"), format!("{NAMESPACE}/persistence/bookieAffinity"));
-    let (gold, rack) = (json!({ "bookkeeperAffinityGroupPrimary": "gold" }), json!({ "rack": "/z/r" }));
+    let policy = format!("{NAMESPACE}/persistence");
+    let affinity = format!("{NAMESPACE}/persistence/bookieAffinity");
+    let gold = json!({ "bookkeeperAffinityGroupPrimary": "gold" });
+    let rack = json!({ "rack": "/z/r" });
     scene.rest("POST", &policy, persistence(5, 3, 2), 412)?;
     scene.rest("PUT", "/namespaces/public/wide", json!({ "persistence": persistence(5, 3, 2) }), 412)?;
     scene.rest("POST", "/bookies/racks-info/bookie-7?group=gold", rack.clone(), 404)?;
@@ -194,7 +195,8 @@ fn ledgers_follow_persistence_policies_and_bookie_affinity() -> Result<()> {
     scene.read("a", "all", 85)?;
 
     // An affinity ends with its namespace.
-    let (short_lived, narrow) = ("/namespaces/public/short", json!({ "persistence": persistence(2, 2, 2) }));
+    let short_lived = "/namespaces/public/short";
+    let narrow = json!({ "persistence": persistence(2, 2, 2) });
     scene.rest("PUT", short_lived, narrow, 204)?;
     scene.rest("POST", &format!("{short_lived}/persistence/bookieAffinity"), gold, 204)?;
     scene.rest("DELETE", short_lived, Value::Null, 204)?;

@@ -44,7 +44,8 @@ impl Node {
         command.envs(settings.iter().map(|(name, value)| (variable(name), value)));
         let log = std::fs::File::create(dir.path().join("log"))?;
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
-        let (mut node, mut line) = (Self { child, dir, url: String::new() }, String::new());
+        let mut node = Self { child, dir, url: String::new() };
+        let mut line = String::new();
         BufReader::new(node.child.stdout.take().context("standard output is piped")?).read_line(&mut line)?;
         let url = line.split_whitespace().nth(1).with_context(|| format!("no ready line: {}", node.log()))?;
         node.url = url.to_owned();
@@ -69,7 +70,8 @@ impl Node {
 
     /// Creates a topic and publishes to it. Retries as a client does; returns the time with all retries.
     fn create_topic(&self, name: &str) -> Result<Duration> {
-        let (begun, topic) = (Instant::now(), format!("persistent://public/default/{name}"));
+        let begun = Instant::now();
+        let topic = format!("persistent://public/default/{name}");
         let created = again(|| {
             let mut client = Client::connect(&self.url, PATIENCE)?;
             client.lookup(&topic)?;
@@ -123,7 +125,8 @@ fn a_mistyped_cluster_name_gets_a_warning_that_names_the_others() -> Result<()> 
 #[test]
 fn the_leader_compacts_etcd_while_it_holds_no_foreign_keys() -> Result<()> {
     let Some(binary) = local::find("compaction of etcd", None) else { return Ok(()) };
-    let (etcd, runtime) = ([LocalEtcd::start(&binary)], Runtime::new()?);
+    let etcd = [LocalEtcd::start(&binary)];
+    let runtime = Runtime::new()?;
     let mut admin = runtime.block_on(Admin::connect(&etcd[0].url()));
     let old = runtime.block_on(admin.put("/registry/pods"));
     let broker = Node::start("broker", CLUSTER, &etcd, &[("ETCD_COMPACTION_HISTORY_MS", "1000")])?;
@@ -162,7 +165,9 @@ fn has_expired_a_lease(member: &LocalEtcd) -> Result<bool> {
 /// Keeps creating topics for `time`, and creates at least five. Returns their number and the longest time
 /// that one took.
 fn create_topics(broker: &Node, prefix: &str, time: Duration) -> Result<(usize, Duration)> {
-    let (begun, mut count, mut longest) = (Instant::now(), 0, Duration::ZERO);
+    let begun = Instant::now();
+    let mut count = 0;
+    let mut longest = Duration::ZERO;
     while count < 5 || begun.elapsed() < time {
         longest = longest.max(broker.create_topic(&format!("{prefix}-{count}"))?);
         count += 1;
@@ -177,7 +182,8 @@ fn frozen_etcd_member_expires_no_lease_and_blocks_no_topic() -> Result<()> {
     let acceptance =
         std::env::var("GEMINGA_ETCD_FREEZE_S").ok().map(|seconds| seconds.parse()).transpose()?;
     let freeze = Duration::from_secs(acceptance.unwrap_or(0));
-    let (etcd, runtime) = (LocalEtcd::start_three(&binary), Runtime::new()?);
+    let etcd = LocalEtcd::start_three(&binary);
+    let runtime = Runtime::new()?;
     let bookie = Node::start("bookie", CLUSTER, &etcd, &[])?;
     let broker = Node::start("broker", CLUSTER, &etcd, &[])?;
     broker.create_topic("before")?;

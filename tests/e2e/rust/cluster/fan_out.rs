@@ -97,9 +97,10 @@ fn requests_wait_for_moving_bundles([one, other]: [&str; 2]) -> Result<()> {
 fn either_broker_administers_the_partitions_of_both() -> Result<()> {
     let Some(cluster) = Cluster::up("admin calls across brokers")? else { return Ok(()) };
     let second = Second::start_with(&cluster, &[])?;
-    let (pulsar, [one, other]) = ([&*cluster.pulsar, &*second.url], [&*cluster.http, http_url(&second)]);
-    let (at, subscription) =
-        (|suffix: &str| format!("{TOPIC}{suffix}"), format!("/subscription/{SUBSCRIPTION}"));
+    let pulsar = [&*cluster.pulsar, &*second.url];
+    let [one, other] = [&*cluster.http, http_url(&second)];
+    let at = |suffix: &str| format!("{TOPIC}{suffix}");
+    let subscription = format!("/subscription/{SUBSCRIPTION}");
     let retention = r#"{"retentionTimeInMinutes":-1,"retentionSizeInMB":-1}"#;
     call(one, "POST", "namespaces/public/default/retention", retention, 204)?;
     call(one, "PUT", &at("/partitions"), &PARTITIONS.to_string(), 204)?;
@@ -171,7 +172,8 @@ fn the_owner_authorizes_the_original_principal_and_a_dead_owner_is_waited_for() 
         ];
         Second::start_with(&cluster, &settings)
     };
-    let (root, local) = (start("root", "root")?, start("local", "root,local")?);
+    let root = start("root", "root")?;
+    let local = start("local", "root,local")?;
     call(http_url(&root), "PUT", &format!("{TOPIC}/partitions"), &PARTITIONS.to_string(), 204)?;
     publish_to_all([&root.url, &local.url], PARTITIONS)?;
     let create = format!("{TOPIC}/subscription/{SUBSCRIPTION}");

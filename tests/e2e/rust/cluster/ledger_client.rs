@@ -66,7 +66,8 @@ struct Seen {
 
 impl Bare {
     async fn new(etcd: String) -> Result<Self> {
-        let (tasks, keys) = (TaskGroup::new(), Keys::new("local"));
+        let tasks = TaskGroup::new();
+        let keys = Keys::new("local");
         let meta = Arc::new(EtcdStore::connect(Config::plain(vec![etcd]), &tasks).await?);
         let registry = Registry::start(meta.clone(), keys.clone(), &tasks).await?;
         let rpc = GrpcBookies::new(grpc::Config::new("local", "bare"), registry.resolve(), tasks.clone());
@@ -145,7 +146,8 @@ impl Bare {
                 let lac = writer.on_event(event).lac;
                 let now = first + lac.map_or(0, |lac| lac.0 + 1);
                 if now > acked {
-                    (acked, last_ack) = (now, Instant::now());
+                    acked = now;
+                    last_ack = Instant::now();
                     seen.acked.store(now, Ordering::Relaxed);
                 }
             }
@@ -176,7 +178,8 @@ impl Bare {
     /// Writes ledgers until stopped. Message numbers continue from one ledger to the next.
     async fn write(&self, seen: &Seen) -> Result<Vec<Part>> {
         let mut parts: Vec<Part> = Vec::new();
-        let (mut above, mut next) = (None, 0);
+        let mut above = None;
+        let mut next = 0;
         while !seen.stop.load(Ordering::Relaxed) {
             let ledger = match self.write_ledger(above, next, seen).await {
                 Ok(ledger) => ledger,
@@ -195,7 +198,8 @@ impl Bare {
         let mut next = 0;
         for part in parts {
             ensure!(part.first == next, "ledger {} begins with {}, not {next}", part.ledger.id, part.first);
-            let (view, last) = (part.ledger.view(), part.ledger.last);
+            let view = part.ledger.view();
+            let last = part.ledger.last;
             let mut id = EntryId(0);
             while last.is_some_and(|last| id <= last) {
                 let last = last.unwrap_or(id);
@@ -204,7 +208,8 @@ impl Bare {
                 for found in entries {
                     ensure!(found.id == id && found.verify(view.id), "entry {id} of ledger {}", view.id);
                     ensure!(**found.payload == payload("bare", next), "number {next} has other bytes");
-                    (id, next) = (id.next(), next + 1);
+                    id = id.next();
+                    next = next + 1;
                 }
             }
         }
@@ -226,7 +231,8 @@ fn entry(n: u64) -> NewEntry {
 
 /// Waits until `more` further entries are acknowledged.
 fn await_acked(seen: &Seen, more: u64) -> Result<Duration> {
-    let (begun, from) = (Instant::now(), seen.acked.load(Ordering::Relaxed));
+    let begun = Instant::now();
+    let from = seen.acked.load(Ordering::Relaxed);
     while seen.acked.load(Ordering::Relaxed) < from + more {
         ensure!(
             begun.elapsed() < STALL_MAX,
@@ -264,7 +270,8 @@ fn ledger_client_loses_nothing_when_bookies_are_killed_or_paused() -> Result<()>
     let Some(cluster) = Cluster::up_only("a bare writer", &SETTINGS, &started)? else { return Ok(()) };
     let rounds = std::env::var("GEMINGA_BARE_ROUNDS").map_or(Ok(2), |rounds| rounds.parse())?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let (etcd, seen) = (cluster.address("etcd")?, Arc::new(Seen::default()));
+    let etcd = cluster.address("etcd")?;
+    let seen = Arc::new(Seen::default());
     let writer = runtime.block_on(Bare::new(etcd.clone()))?;
     let written = runtime.spawn({
         let seen = seen.clone();
@@ -280,7 +287,8 @@ fn ledger_client_loses_nothing_when_bookies_are_killed_or_paused() -> Result<()>
     suffered
         .and(parts.as_ref().map(drop).map_err(|error| anyhow::anyhow!("{error:#}")))
         .with_context(|| cluster.logs())?;
-    let (parts, acked) = (parts?, seen.acked.load(Ordering::Relaxed));
+    let parts = parts?;
+    let acked = seen.acked.load(Ordering::Relaxed);
     ensure!(parts.len() > 5, "only {} ledgers: no roll met a fault", parts.len());
     let reader = runtime.block_on(Bare::new(etcd))?;
     let there = runtime.block_on(reader.check(&parts, acked)).with_context(|| cluster.logs())?;

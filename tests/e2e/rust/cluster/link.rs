@@ -21,7 +21,8 @@ async fn link_with_secret_of(store: &dyn MetadataStore) -> Result<Link> {
 #[tokio::test]
 async fn a_broker_registers_its_link_and_answers_only_with_the_clusters_secret() -> Result<()> {
     let Some(cluster) = Cluster::up_only("the link", &[], &["etcd"])? else { return Ok(()) };
-    let (broker, tasks) = (Second::start_with(&cluster, &[])?, TaskGroup::new());
+    let broker = Second::start_with(&cluster, &[])?;
+    let tasks = TaskGroup::new();
     let store = EtcdStore::connect(Config::plain(vec![cluster.address("etcd")?]), &tasks).await?;
     let records = list_all(&store, &Keys::new("local").broker_links_prefix()).await?;
     let peer: Peer = geminga_broker::catalog::decode(&records.first().context("no link key")?.value)?;

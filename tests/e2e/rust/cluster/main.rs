@@ -95,7 +95,8 @@ impl Cluster {
         ensure!(good, "up failed: {said}\n{}", self.logs());
         let ready = said.lines().find_map(|line| line.strip_prefix("ready: ")).context("no ready line")?;
         let words: Vec<&str> = ready.split_whitespace().collect();
-        (self.pulsar, self.http) = (words[0].to_owned(), words[1].to_owned());
+        self.pulsar = words[0].to_owned();
+        self.http = words[1].to_owned();
         Ok(())
     }
 

@@ -32,7 +32,8 @@ fn highest(messages: &[Received]) -> Option<u64> {
 #[test]
 fn cluster_serves_only_after_a_metadata_rollback_is_accepted() -> Result<()> {
     let Some(mut cluster) = Cluster::up("older metadata in a cluster")? else { return Ok(()) };
-    let (now, backup) = (cluster.dir.path().join("etcd"), cluster.dir.path().join("etcd.backup"));
+    let now = cluster.dir.path().join("etcd");
+    let backup = cluster.dir.path().join("etcd.backup");
     keep(&cluster.pulsar)?;
     publish(&cluster.pulsar, "early", 0..40)?;
     cluster.down()?;

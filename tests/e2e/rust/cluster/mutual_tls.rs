@@ -132,7 +132,8 @@ fn a_bookie_accepts_only_certificates_of_the_cluster() -> Result<()> {
 #[test]
 fn both_sides_log_that_only_one_of_them_uses_tls() -> Result<()> {
     let certificates = Certificates::new("127.0.0.1")?;
-    let (no_tls, tls) = ("the peer does not use TLS", "the peer uses TLS, but this node does not");
+    let no_tls = "the peer does not use TLS";
+    let tls = "the peer uses TLS, but this node does not";
     for (role, in_broker, in_bookie) in [("BROKER", no_tls, tls), ("BOOKIE", tls, no_tls)] {
         let Some(cluster) = certificates.cluster(&[role], &[])? else { return Ok(()) };
         // A plain broker can find the connection reset before it reads the bookie's TLS alert, so try again.

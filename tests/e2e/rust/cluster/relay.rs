@@ -13,7 +13,8 @@ use std::io::ErrorKind;
 const PATH: &str = "persistent/public/default/kept";
 
 fn lookup(url: &str, listener: &str) -> Result<CommandLookupTopicResponse> {
-    let (topic, advertised_listener_name) = (TOPIC.to_owned(), Some(listener.to_owned()));
+    let topic = TOPIC.to_owned();
+    let advertised_listener_name = Some(listener.to_owned());
     let lookup = CommandLookupTopic { topic, advertised_listener_name, ..Default::default() };
     let mut client = Wire::connect(url)?;
     client.send(&BaseCommand {
@@ -40,7 +41,8 @@ fn listeners_are_returned_by_name(other: &Second, owner_name: &str) -> Result<()
         "{refused:?}"
     );
     let over_http = |name| get(http_url(other), &format!("/lookup/v2/topic/{PATH}?listenerName={name}"));
-    let (found, refused) = (over_http("outside")?, over_http("nowhere")?);
+    let found = over_http("outside")?;
+    let refused = over_http("nowhere")?;
     ensure!(found.contains(&url) && found.contains(&format!("http://{owner_name}.invalid:2")), "{found}");
     ensure!(refused.starts_with("HTTP/1.1 503") && refused.contains("advertised_listeners"), "{refused}");
     Ok(())

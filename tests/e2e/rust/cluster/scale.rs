@@ -18,7 +18,8 @@ fn a_secure_cluster_grows_and_shrinks_and_keeps_its_messages() -> Result<()> {
         "up --secure --brokers 2 --bookies 2 --pulsar-port 0 --http-port 0 --etcd {}",
         etcd.display()
     );
-    let (dir, settings) = (tempfile::tempdir()?, Vec::new());
+    let dir = tempfile::tempdir()?;
+    let settings = Vec::new();
     let cluster = Cluster { dir, etcd, pulsar: String::new(), http: String::new(), settings };
     let dir = cluster.dir.path();
     let command = |line: &str| run(&format!("cluster {line}").split(' ').collect::<Vec<_>>(), dir);
@@ -28,7 +29,8 @@ fn a_secure_cluster_grows_and_shrinks_and_keeps_its_messages() -> Result<()> {
         Ok(output)
     };
     let perf = |broker: &str, line: &str| {
-        let (url, files) = (cluster.address(broker)?.replace("http", "pulsar+ssl"), dir.join("security"));
+        let url = cluster.address(broker)?.replace("http", "pulsar+ssl");
+        let files = dir.join("security");
         let access = format!("--tls-ca-file {0}/ca.crt --token-file {0}/admin.token", files.display());
         let line = format!("perf {line} --topic kept --messages 50 --warmup 0 --url {url} {access}");
         let (succeeded, output, error) = process::run(&line.split(' ').collect::<Vec<_>>())?;

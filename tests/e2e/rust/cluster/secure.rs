@@ -23,7 +23,8 @@ fn a_stopped_cluster_can_be_secured_and_stays_secure() -> Result<()> {
 
     let (started, output) = run(&["cluster", "up", "--secure"], &dir)?;
     ensure!(started && output.contains("ready: pulsar+ssl://"), "{output}\n{}", cluster.logs());
-    let (ca, token) = (dir.join("security/ca.crt"), dir.join("security/admin.token"));
+    let ca = dir.join("security/ca.crt");
+    let token = dir.join("security/admin.token");
     let printed = output.lines().find_map(|line| line.strip_prefix("  geminga ")).context("no command")?;
     geminga(printed).with_context(|| cluster.logs())?;
 

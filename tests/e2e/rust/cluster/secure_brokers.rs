@@ -23,7 +23,8 @@ fn urls(broker: &Second) -> Result<[&str; 4]> {
 fn producer_of_app(url: &str) -> Result<Wire> {
     let claims = serde_json::json!({ "sub": "app" });
     let token = jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(&SECRET)?)?;
-    let (auth_method_name, auth_data) = (Some("token".to_owned()), Some(token.into()));
+    let auth_method_name = Some("token".to_owned());
+    let auth_data = Some(token.into());
     let mut client =
         Wire::connect_with(url, CommandConnect { auth_method_name, auth_data, ..Default::default() })?;
     client.producer(TOPIC, 1)?;
@@ -40,7 +41,8 @@ fn redirects_keep_tls_and_a_revocation_reaches_the_other_broker() -> Result<()> 
         let path = cluster.dir.path().join(name);
         std::fs::write(&path, contents).map(|()| path.display().to_string())
     };
-    let (ca_file, key_file) = (write("ca.crt", ca.cert().as_bytes())?, write("token.key", &SECRET)?);
+    let ca_file = write("ca.crt", ca.cert().as_bytes())?;
+    let key_file = write("token.key", &SECRET)?;
     let server_file = write("server.pem", (server.cert + &server.key).as_bytes())?;
     let settings = [
         ("GEMINGA_BROKER_TLS_CERT_FILE", server_file.as_str()),
@@ -52,8 +54,10 @@ fn redirects_keep_tls_and_a_revocation_reaches_the_other_broker() -> Result<()> 
         ("GEMINGA_BROKER_AUTH_ANONYMOUS_ROLE", "ops"),
         ("GEMINGA_BROKER_AUTH_SUPER_USERS", "ops"),
     ];
-    let (owner, other) = (Second::start_with(&cluster, &settings)?, Second::start_with(&cluster, &settings)?);
-    let ([pulsar, http, pulsar_tls, https], [_, other_http, _, other_https]) = (urls(&owner)?, urls(&other)?);
+    let owner = Second::start_with(&cluster, &settings)?;
+    let other = Second::start_with(&cluster, &settings)?;
+    let [pulsar, http, pulsar_tls, https] = urls(&owner)?;
+    let [_, other_http, _, other_https] = urls(&other)?;
     ensure!(request(other_http, "POST", GRANT, r#"["produce"]"#)?.starts_with("HTTP/1.1 204"));
     let mut client = again(|| producer_of_app(pulsar))?;
 

@@ -11,7 +11,8 @@ use geminga_tests::wire::Wire;
 /// copied per payload byte.
 fn copied(address: &str, size: usize, count: u64, window: u64) -> Result<f64> {
     let topic = format!("persistent://public/default/copies-{size}-{window}");
-    let (mut producer, mut consumer) = (Wire::connect(address)?, Wire::connect(address)?);
+    let mut producer = Wire::connect(address)?;
+    let mut consumer = Wire::connect(address)?;
     producer.producer(&topic, 1)?;
     consumer.subscribe(&topic, "s", 1, SubType::Exclusive)?;
     consumer.flow(1, u32::try_from(count)?)?;

@@ -46,7 +46,8 @@ pub(crate) fn consume(server: &Standalone, subscription: &str) -> Result<Vec<(u6
     let initial = if subscription == "s" { InitialPosition::Latest } else { InitialPosition::Earliest };
     wire.subscribe_from("kept", subscription, 1, SubType::Exclusive, initial)?;
     wire.flow(1, 100_000)?;
-    let (mut got, mut wait) = (Vec::new(), Duration::from_secs(10));
+    let mut got = Vec::new();
+    let mut wait = Duration::from_secs(10);
     while let Some(message) = wire.message_within(wait)? {
         got.push((number(&message)?, message));
         wait = Duration::from_secs(2);
@@ -207,7 +208,8 @@ fn behind_the_end(line: &str) -> Option<u64> {
     let last = before.split_once(" last=")?.1.split(' ').next()?.parse::<i64>().unwrap_or(-1);
     let run = |run: &str| {
         let (first, end) = run.split_once("..=")?;
-        let (first, end) = (first.parse::<i64>().ok()?, end.parse::<i64>().ok()?);
+        let first = first.parse::<i64>().ok()?;
+        let end = end.parse::<i64>().ok()?;
         Some(if first > last { (end - first + 1) as u64 } else { 0 })
     };
     lost.split_whitespace().map(run).sum()

@@ -71,7 +71,8 @@ fn a_backlog_of_ten_times_every_buffer_is_delivered_whole_and_in_order() -> Resu
         let message = reader.message()?;
         ensure!(message.payload == body(n), "message {n} is another, or has other bytes");
     }
-    let (took, memory) = (begun.elapsed(), rss(&server)?);
+    let took = begun.elapsed();
+    let memory = rss(&server)?;
     let size = (MESSAGES * BODY as u64) >> 20;
     println!(
         "a backlog of {size} MiB, ten times the largest buffer: whole and in order in {took:?}; server at {memory} MiB"
@@ -84,7 +85,8 @@ fn a_backlog_of_ten_times_every_buffer_is_delivered_whole_and_in_order() -> Resu
 fn pace(server: &Standalone, topic: &str, limit: Duration) -> Result<f64> {
     let mut wire = Wire::connect(&server.pulsar)?;
     wire.producer(topic, 1)?;
-    let (begun, mut n) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut n = 0;
     while begun.elapsed() < limit {
         fill(&mut wire, n, n + 32)?;
         n += 32;
@@ -97,7 +99,8 @@ fn consumer_that_never_reads_does_not_block_others() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = small(dir.path())?;
     let turn = Duration::from_millis(1500);
-    let (mut alone, mut beside) = (Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut beside = Vec::new();
     pace(&server, "warm", turn)?;
     for round in 0..3 {
         alone.push(pace(&server, &format!("alone-{round}"), turn)?);
@@ -121,7 +124,9 @@ fn consumer_that_never_reads_does_not_block_others() -> Result<()> {
         rates.sort_by(f64::total_cmp);
         rates[1]
     };
-    let (alone, beside, memory) = (middle(&mut alone), middle(&mut beside), rss(&server)?);
+    let alone = middle(&mut alone);
+    let beside = middle(&mut beside);
+    let memory = rss(&server)?;
     println!(
         "a publisher alone {alone:.0} msg/s, beside a consumer that never reads {beside:.0} msg/s; server at {memory} MiB"
     );
@@ -146,7 +151,9 @@ fn ack_gap_limit_pauses_dispatch_and_loses_no_ack() -> Result<()> {
     wire.receipt(count - 1)?;
     wire.flow(2, 20)?;
     // Acknowledge every second message. Each gap takes two bytes of cursor state, which is limited to 512.
-    let (mut left, mut acked, mut seen) = (Vec::new(), 0, 0);
+    let mut left = Vec::new();
+    let mut acked = 0;
+    let mut seen = 0;
     while let Some(message) = wire.message_within(Duration::from_millis(700))? {
         seen += 1;
         wire.flow(2, 1)?;

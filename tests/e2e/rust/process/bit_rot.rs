@@ -22,7 +22,9 @@ fn largest_segment(data: &Path) -> Result<PathBuf> {
 #[test]
 fn a_flipped_bit_in_a_segment_is_named_in_the_log() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (data, file, log) = (dir.path().join("data"), dir.path().join("small.toml"), dir.path().join("log"));
+    let data = dir.path().join("data");
+    let file = dir.path().join("small.toml");
+    let log = dir.path().join("log");
     std::fs::write(&file, SETTINGS)?;
     let config = ["--config", file.to_str().context("a path of text")?];
     let server = Standalone::start(&data, &config)?;

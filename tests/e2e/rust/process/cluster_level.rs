@@ -35,7 +35,8 @@ fn cluster_level(dir: &Path, flags: &[&str]) -> Result<String> {
 
 #[test]
 fn new_data_is_at_the_current_level_and_old_data_stays_at_its_own_until_raised() -> Result<()> {
-    let (dir, key) = (tempfile::tempdir()?, Keys::new("standalone").cluster_level());
+    let dir = tempfile::tempdir()?;
+    let key = Keys::new("standalone").cluster_level();
     let is_current = format!("is at level {}.", Level::SUPPORTED);
     Standalone::start(dir.path(), &[])?.terminate()?;
     says(&cluster_level(dir.path(), &[])?, &[&is_current])?;

@@ -49,13 +49,17 @@ fn stored(data: &Path) -> Result<Vec<Stored>> {
         let bytes = std::fs::read(&segment)?;
         let mut block = 0;
         while bytes.get(block..block + 4) == Some(b"GMBK") {
-            let (len, count) = (word(&bytes, block + 8)? as usize, word(&bytes, block + 12)?);
+            let len = word(&bytes, block + 8)? as usize;
+            let count = word(&bytes, block + 12)?;
             let mut at = block + 16;
             for _ in 0..count {
-                let (len, payload) = (word(&bytes, at + 52)? as usize, at + 56);
+                let len = word(&bytes, at + 52)? as usize;
+                let payload = at + 56;
                 let cursors = bytes.get(at + 21) == Some(&2);
                 let held = bytes.get(payload..payload + len).context("cut short")?.to_vec();
-                let (segment, place, size) = (segment.clone(), payload as u64, len as u64);
+                let segment = segment.clone();
+                let place = payload as u64;
+                let size = len as u64;
                 out.push(Stored { segment, at: place, len: size, cursors, payload: held });
                 at = payload + len;
             }
@@ -259,7 +263,8 @@ fn corrupt_entry_of_a_closed_ledger_can_be_accepted() -> Result<()> {
 fn corrupt_cursor_log_falls_back_without_skipping_messages() -> Result<()> {
     let killed = Killed::some(FLUSHED, "", true)?;
     let all: Vec<Stored> = stored(&killed.data())?.into_iter().filter(|entry| entry.cursors).collect();
-    let (middle, last) = (all.len() / 2, all.len() - 1);
+    let middle = all.len() / 2;
+    let last = all.len() - 1;
     for lost in [0, middle, last] {
         killed.reset()?;
         let entry = &all[lost];

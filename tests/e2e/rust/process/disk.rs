@@ -50,7 +50,8 @@ impl Small {
     /// Fills the file system to the last block.
     pub(crate) fn fill(&self) -> Result<()> {
         let mut ballast = std::fs::File::create(self.path().join("all-the-room"))?;
-        let (mut size, bytes) = (1 << 20, vec![1; 1 << 20]);
+        let mut size = 1 << 20;
+        let bytes = vec![1; 1 << 20];
         while size >= 4096 {
             // After a failed write, continue with smaller pieces.
             if ballast.write_all(&bytes[..size]).and_then(|()| ballast.sync_data()).is_err() {

@@ -47,7 +47,8 @@ fn every_line_of_a_json_log_is_an_object_even_the_fatal_error() -> Result<()> {
         Ok(all)
     };
     let dir = tempfile::tempdir()?;
-    let (log, flags) = (dir.path().join("log"), ["--log", "info", "--log-format", "json"]);
+    let log = dir.path().join("log");
+    let flags = ["--log", "info", "--log-format", "json"];
     Standalone::start_logged(&dir.path().join("data"), &flags, &log)?.terminate()?;
     ensure!(messages(&std::fs::read_to_string(&log)?)?.contains("unloading topics"));
     for role in ["broker", "bookie"] {

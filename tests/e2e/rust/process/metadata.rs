@@ -114,7 +114,8 @@ fn metadata_store_recovers_from_a_full_disk_without_a_restart() -> Result<()> {
     ensure!(now.is_superset(&acknowledged) && now.contains(&format!("t{}", made + 2)), "{now:?}");
     ensure!(now.contains(&doubtful) == listed.contains(&doubtful), "its outcome was seen and has changed");
     ensure!(!now.contains(&format!("t{}", made + 1)), "it was said that nothing was written");
-    let (failed, back) = (lines(&log(&small), "out of service")?, lines(&log(&small), "in service again")?);
+    let failed = lines(&log(&small), "out of service")?;
+    let back = lines(&log(&small), "in service again")?;
     ensure!(failed.len() == 1 && failed[0].contains("WARN") && failed[0].contains("GM-5001"), "{failed:?}");
     ensure!(back.len() == 1 && back[0].contains("INFO"), "{back:?}");
 

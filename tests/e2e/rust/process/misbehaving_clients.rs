@@ -115,7 +115,8 @@ fn false_batch_size_does_not_block_the_subscription() -> Result<()> {
         for (n, reader) in (0..).zip(&mut readers) {
             reader.flow(n, 100)?;
         }
-        let (mut got, begun) = (0, Instant::now());
+        let mut got = 0;
+        let begun = Instant::now();
         while got < sent && begun.elapsed() < Duration::from_secs(20) {
             for reader in &mut readers {
                 while reader.message_within(Duration::from_millis(100))?.is_some() {

@@ -26,7 +26,8 @@ impl Killed {
     /// Damages `part`, checks that two starts are refused, restores it, and checks that no message is lost.
     fn refuses_without(&self, part: &Path, how: How) -> Result<()> {
         self.reset()?;
-        let (path, kept) = (self.data().join(part), self.kept().join(part));
+        let path = self.data().join(part);
+        let kept = self.kept().join(part);
         how.apply(&path)?;
         let named = path.to_str().context("a path of text")?;
         for _ in 0..2 {
@@ -112,7 +113,9 @@ fn any_missing_journal_file_is_refused() -> Result<()> {
     let files = killed.files("bookie/journal", "jnl")?;
     ensure!(files.len() >= 5, "only {} journal files", files.len());
     // The last file is preallocated and empty. The one before it has the newest data.
-    let (first, middle, newest) = (&files[0], &files[files.len() / 2], &files[files.len() - 2]);
+    let first = &files[0];
+    let middle = &files[files.len() / 2];
+    let newest = &files[files.len() - 2];
     for (part, how) in [
         (first, How::Gone),
         (middle, How::Gone),

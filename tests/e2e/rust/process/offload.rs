@@ -19,7 +19,8 @@ fn said(output: &Output) -> (String, String) {
 
 /// Starts a server that offloads to a directory and deletes the bookies' copies immediately.
 pub(crate) fn start(dir: &Path) -> Result<Standalone> {
-    let (bucket, file) = (dir.join("bucket"), dir.join("geminga.toml"));
+    let bucket = dir.join("bucket");
+    let file = dir.join("geminga.toml");
     let settings =
         format!("[standalone.offload]\nurl = \"file://{}\"\ndeletion_lag_s = 0\n", bucket.display());
     std::fs::write(&file, settings)?;
@@ -74,7 +75,8 @@ fn offload_covers_all_partitions_and_exits_nonzero_on_failure() -> Result<()> {
     closed_ledgers(&server, "many-partition-0", 1)?;
     closed_ledgers(&server, "many-partition-1", 1)?;
     // Make the bucket unavailable.
-    let (bucket, away) = (dir.path().join("bucket"), dir.path().join("away"));
+    let bucket = dir.path().join("bucket");
+    let away = dir.path().join("away");
     ensure!(offload(&server, "many-partition-0", &["--wait"])?.status.success());
     std::fs::rename(&bucket, &away)?;
     let output = offload(&server, "many", &["--wait"])?;

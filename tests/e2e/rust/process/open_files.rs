@@ -43,9 +43,11 @@ fn journal(dir: &std::path::Path) -> Result<std::collections::BTreeSet<String>> 
 #[test]
 fn connection_limits_reserve_files_for_the_store() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (file, log) = (dir.path().join("geminga.toml"), dir.path().join("log"));
+    let file = dir.path().join("geminga.toml");
+    let log = dir.path().join("log");
     std::fs::write(&file, SETTINGS)?;
-    let (data, file) = (dir.path().join("data"), file.to_str().context("the path is text")?);
+    let data = dir.path().join("data");
+    let file = file.to_str().context("the path is text")?;
     let mut server = Standalone::start_limited("-n 160", &data, &["--config", file], &log)?;
     let mut wire = Wire::connect(&server.pulsar)?;
     wire.producer("kept", 1)?;

@@ -84,9 +84,11 @@ fn distant_ttl_causes_no_writes_or_cpu_use() -> Result<()> {
         let words: Vec<&str> = text.rsplit(')').next().context("no stat")?.split_whitespace().collect();
         Ok(words[11].parse::<u64>()? + words[12].parse::<u64>()?)
     };
-    let (bytes, cpu) = (io()?, ticks()?);
+    let bytes = io()?;
+    let cpu = ticks()?;
     std::thread::sleep(Duration::from_secs(4));
-    let (bytes, cpu) = (io()? - bytes, ticks()? - cpu);
+    let bytes = io()? - bytes;
+    let cpu = ticks()? - cpu;
     println!("4 s with a backlog and a time to live of an hour: {bytes} bytes written, {cpu} ticks of 10 ms");
     ensure!(bytes == 0 && cpu <= 2, "{bytes} bytes, {cpu} ticks");
     Ok(())

@@ -55,10 +55,12 @@ fn starts_with_its_messages(dir: &Path) -> Result<()> {
 #[test]
 fn metadata_and_a_store_that_do_not_belong_together_are_refused() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (ours, others) = (dir.path().join("ours"), dir.path().join("others"));
+    let ours = dir.path().join("ours");
+    let others = dir.path().join("others");
     used(&ours)?;
     used(&others)?;
-    let (metadata, store) = (ours.join("metadata.redb"), ours.join("bookie"));
+    let metadata = ours.join("metadata.redb");
+    let store = ours.join("bookie");
     let aside = |path: &Path| path.with_extension("aside");
     let paths = [text(&metadata), text(&store), "do not belong together", "Restore both"];
 
@@ -90,7 +92,8 @@ fn metadata_and_a_store_that_do_not_belong_together_are_refused() -> Result<()> 
 #[test]
 fn rolled_back_metadata_is_refused_without_serve_damaged() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (metadata, older) = (dir.path().join("metadata.redb"), dir.path().join("older"));
+    let metadata = dir.path().join("metadata.redb");
+    let older = dir.path().join("older");
     let publish = |arguments: &[&str]| {
         let server = Standalone::start(dir.path(), arguments)?;
         let sent = server.perf(&["produce", "--topic", "kept", "--messages", "50", "--rate", "0"])?;

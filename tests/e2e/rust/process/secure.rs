@@ -45,7 +45,8 @@ fn failed(output: Output, words: &[&str]) -> Result<()> {
 #[test]
 fn generated_files_are_private_and_reused() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (dir, security) = (dir.path(), dir.path().join("security"));
+    let security = dir.path().join("security");
+    let dir = dir.path();
     let files = || {
         ["ca.crt", "ca.key", "token.key", "admin.token", "server.pem"]
             .map(|name| fs::read(security.join(name)).ok())
@@ -128,7 +129,8 @@ fn perf_answers_a_challenge_with_the_current_token() -> Result<()> {
         let flags = format!("--url {} {TRUST} --token-file {name} --topic {name}", server.pulsar);
         anyhow::Ok(geminga(dir, &format!("perf produce --rate 10 --duration 60 {flags}"))?.spawn()?)
     };
-    let (mut renewed, stale) = (run("renewed")?, run("stale")?);
+    let mut renewed = run("renewed")?;
+    let stale = run("stale")?;
     // The first progress line shows that it has connected with the brief token.
     let progress = std::io::Read::read(renewed.stderr.as_mut().expect("piped"), &mut [0]);
     fs::rename(dir.join("security/admin.token"), dir.join("renewed"))?;

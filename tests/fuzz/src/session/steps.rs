@@ -108,7 +108,8 @@ impl<'a> Script<'a> {
                 out.truncate(out.len() - usize::from(self.u.arbitrary::<u8>()?).min(out.len()));
             }
             4 => {
-                let (total, size) = (self.u.arbitrary::<u32>()?, self.u.arbitrary::<u32>()?);
+                let total = self.u.arbitrary::<u32>()?;
+                let size = self.u.arbitrary::<u32>()?;
                 out.extend_from_slice(&total.to_be_bytes());
                 out.extend_from_slice(&size.to_be_bytes());
             }
@@ -353,12 +354,14 @@ impl<'a> Script<'a> {
         let request_id = self.request();
         match kind {
             Type::CloseProducer => {
-                let (producer_id, body) = (id, wire::CommandCloseProducer::default());
+                let producer_id = id;
+                let body = wire::CommandCloseProducer::default();
                 c.close_producer =
                     Some(Box::new(wire::CommandCloseProducer { producer_id, request_id, ..body }));
             }
             Type::CloseConsumer => {
-                let (consumer_id, body) = (id, wire::CommandCloseConsumer::default());
+                let consumer_id = id;
+                let body = wire::CommandCloseConsumer::default();
                 c.close_consumer =
                     Some(Box::new(wire::CommandCloseConsumer { consumer_id, request_id, ..body }));
             }

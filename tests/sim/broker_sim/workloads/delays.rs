@@ -42,13 +42,14 @@ pub(super) async fn prepare() {
 
 impl Model {
     async fn publish(&self, broker: &Broker) -> Attempt {
-        let (client, mut is_last) = (broker.leases.client("simulated", "1"), false);
+        let client = broker.leases.client("simulated", "1");
+        let mut is_last = false;
         let publisher = broker.leases.topic(&broker.session, &topic(TOPIC)).publisher(&client, false).await?;
         while !is_last {
             pause(250).await;
             is_last = is_healed();
-            let (nth, due_ms) =
-                (self.batches.borrow().len(), (!one_in(5)).then(|| SimClock.wall_ms() + below(15_000)));
+            let nth = self.batches.borrow().len();
+            let due_ms = (!one_in(5)).then(|| SimClock.wall_ms() + below(15_000));
             self.batches.borrow_mut().push(Batch { due_ms, ..Batch::default() });
             let message = |it: usize| Message {
                 payload: it.to_string().into(),
@@ -68,7 +69,8 @@ impl Model {
     fn accept(&self, asked_at: Duration, Delivery { message, index, receipt, .. }: &Delivery) -> bool {
         let number = number(&message.payload) as usize;
         note!("delay poller got {number}, attempt {}", receipt.attempt);
-        let (batch, acks) = (&mut self.batches.borrow_mut()[number / 2], is_healed() || !one_in(10));
+        let batch = &mut self.batches.borrow_mut()[number / 2];
+        let acks = is_healed() || !one_in(10);
         count(batch.due_ms.map_or(Seen::Delivered, |_| Seen::Delayed));
         check!(batch.due_ms <= Some(SimClock.wall_ms()), "order: delay poller got {number} before its time");
         let is_acked = self.acked.borrow().get(&(receipt.partition, *index)).is_some_and(|at| *at < asked_at);
@@ -82,14 +84,16 @@ impl Model {
     }
 
     async fn poll(&self, broker: &Broker) -> Attempt {
-        let (client, name) = (broker.leases.client("simulated", "1"), SubscriptionName::parse("s").unwrap());
+        let client = broker.leases.client("simulated", "1");
+        let name = SubscriptionName::parse("s").unwrap();
         let options = SubscribeOptions { name, durable: true, fifo: false, start: Start::Earliest };
         let subscription =
             broker.leases.topic(&broker.session, &topic(TOPIC)).subscription(&client, options).await?;
         loop {
             let poll =
                 Poll { messages_max: 5, bytes_max: 1 << 20, lease: ms(2000), wait: ms(1000), filter: None };
-            let (asked_at, deliveries) = (now(), subscription.poll(poll).await?);
+            let asked_at = now();
+            let deliveries = subscription.poll(poll).await?;
             let accepted: Vec<_> = deliveries.iter().filter(|it| self.accept(asked_at, it)).collect();
             futures::future::try_join_all(accepted.iter().map(|it| subscription.ack(it.receipt))).await?;
             self.acked

@@ -64,7 +64,9 @@ pub(super) async fn prepare() {
 
 impl Group {
     async fn heartbeat(&self, broker: &Broker, index: usize, epoch: i32) -> Attempt {
-        let (name, member, sent_at) = (MEMBERS[index], &self.members[index], now());
+        let name = MEMBERS[index];
+        let member = &self.members[index];
+        let sent_at = now();
         let request = ConsumerGroupHeartbeatRequest::default()
             .with_group_id(group_id())
             .with_member_id(name.into())
@@ -82,8 +84,10 @@ impl Group {
         }
         succeeded(response.error_code)?;
         let mut member = member.borrow_mut();
-        (member.epoch, member.heartbeat_at) = (response.member_epoch.max(0), sent_at);
-        let (Some(assignment), before) = (response.assignment, member.partitions()) else { return Ok(()) };
+        member.epoch = response.member_epoch.max(0);
+        member.heartbeat_at = sent_at;
+        let Some(assignment) = response.assignment else { return Ok(()) };
+        let before = member.partitions();
         let topics = assignment.topic_partitions.into_iter();
         member.assignment = topics
             .map(|it| TopicPartitions::default().with_topic_id(it.topic_id).with_partitions(it.partitions))
@@ -104,8 +108,10 @@ impl Group {
 
     /// Reads the offsets, and then commits. A successful commit proves that the read came from the current owner.
     async fn commit(&self, broker: &Broker, index: usize) -> Attempt {
-        let (name, member, expected, sent_at) =
-            (MEMBERS[index], &self.members[index], *self.confirmed.borrow(), now());
+        let name = MEMBERS[index];
+        let member = &self.members[index];
+        let expected = *self.confirmed.borrow();
+        let sent_at = now();
         let ownership = counted(Seen::Acquired);
         let fetched = broker
             .kafka
@@ -113,7 +119,8 @@ impl Group {
             .await;
         succeeded(fetched.error_code)?;
         self.last_offset.update(|it| it + 1);
-        let (offset, partitions) = (self.last_offset.get(), member.borrow().partitions());
+        let offset = self.last_offset.get();
+        let partitions = member.borrow().partitions();
         let commit = |it: &i32| {
             OffsetCommitRequestPartition::default().with_partition_index(*it).with_committed_offset(offset)
         };

@@ -63,10 +63,12 @@ fn number_of(client: &str, Delivery { message, index, receipt, .. }: &Delivery) 
 
 impl Model {
     async fn publish(&self, broker: &Broker, end: &mut u64) -> Attempt {
-        let ((topic, client), mut is_last) = (open(broker), false);
+        let (topic, client) = open(broker);
+        let mut is_last = false;
         let publisher = topic.publisher(&client, false).await?;
         let send = |number: u64| {
-            let (key, payload) = (Some((number % KEYS).to_string()), number.to_string().into());
+            let key = Some((number % KEYS).to_string());
+            let payload = number.to_string().into();
             let options = PublishOptions { sequence: Some((1, number as u32)), ..PublishOptions::default() };
             (number, publisher.publish(&[Message { key, payload, ..Message::default() }], options))
         };
@@ -82,14 +84,16 @@ impl Model {
                 return Ok(());
             }
             pause(1000).await;
-            (*end, is_last) = (*end + 1 + below(3), is_healed());
+            *end = *end + 1 + below(3);
+            is_last = is_healed();
         }
     }
 
     fn check_poll(&self, client: &str, asked_at: Duration, deliveries: &[Delivery]) {
         let mut polled = self.polled.borrow_mut();
         for (nth, delivery) in deliveries.iter().enumerate() {
-            let (number, attempt) = (number_of(client, delivery), delivery.receipt.attempt);
+            let number = number_of(client, delivery);
+            let attempt = delivery.receipt.attempt;
             let is_done = |earlier| {
                 polled.get(&earlier).is_some_and(|it| it.is_ack_sent)
                     || deliveries[..nth].iter().any(|it| it.index == earlier)
@@ -111,7 +115,8 @@ impl Model {
                     "delivery limit: {client} got attempt {attempt} of {number} again"
                 );
             }
-            (state.attempt, state.leased_until) = (attempt, asked_at + LEASE);
+            state.attempt = attempt;
+            state.leased_until = asked_at + LEASE;
         }
     }
 
@@ -123,7 +128,8 @@ impl Model {
         loop {
             let poll =
                 Poll { messages_max: 3, bytes_max: 1 << 20, lease: LEASE, wait: ms(1000), filter: None };
-            let (asked_at, deliveries) = (now(), subscription.poll(poll).await?);
+            let asked_at = now();
+            let deliveries = subscription.poll(poll).await?;
             self.check_poll(name, asked_at, &deliveries);
             pause(100).await;
             // The leases of the remaining messages expire.
@@ -179,7 +185,8 @@ impl Model {
 }
 
 pub(super) async fn run() {
-    let (model, mut end) = (&Model::default(), 1);
+    let model = &Model::default();
+    let mut end = 1;
     let produce = async {
         let publish = retry("lease publisher", None, async |broker| model.publish(broker, &mut end).await);
         in_time("lease publisher", publish.boxed_local()).await;

@@ -32,14 +32,17 @@ impl Log {
     }
 
     fn found(&self, number: u64, position: Position) {
-        let (name, known) = (self.name, *self.positions.borrow_mut().entry(number).or_insert(position));
+        let name = self.name;
+        let known = *self.positions.borrow_mut().entry(number).or_insert(position);
         check!(known == position, "duplicate: {name} has {number} at {known} and at {position}");
     }
 
     /// Publishes bursts of numbers, each when `wait` returns. A new connection repeats the unconfirmed ones.
     pub(super) async fn produce(&self, burst_max: u64, wait: impl AsyncFn()) {
-        let (name, client) = (&topic(self.name), &format!("{} producer", self.name));
-        let (mut end, mut is_last) = (0, false);
+        let name = &topic(self.name);
+        let client = &format!("{} producer", self.name);
+        let mut end = 0;
+        let mut is_last = false;
         let produce = retry(client, Some(name), async |broker| {
             let producer = Producer::open(broker, name, "producer").await?;
             loop {
@@ -61,14 +64,17 @@ impl Log {
                     return Ok(());
                 }
                 wait().await;
-                (end, is_last) = (end + 1 + below(burst_max), is_healed());
+                end = end + 1 + below(burst_max);
+                is_last = is_healed();
             }
         });
         in_time(client, produce.boxed_local()).await;
     }
 
     async fn consume(&self, broker: &Broker) -> Attempt {
-        let (name, mut next, mut held) = (self.name, 0, Vec::new());
+        let name = self.name;
+        let mut next = 0;
+        let mut held = Vec::new();
         // A former owner does not know the acknowledgements that its successor has stored.
         let is_owner = owner_of(&topic(name)).is_some_and(|(_, it)| it.process == broker.process.id);
         let consumer = Consumer::exclusive(broker, &topic(name), "s").await?;

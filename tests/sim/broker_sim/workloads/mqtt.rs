@@ -31,7 +31,8 @@ struct Connection {
 
 impl Connection {
     async fn open(broker: &Broker, client: &str) -> Attempt<Self> {
-        let ((stream, accepted), server) = (tokio::io::duplex(4096), broker.mqtt.clone());
+        let (stream, accepted) = tokio::io::duplex(4096);
+        let server = broker.mqtt.clone();
         broker.core.tasks().spawn("mqtt connection", OnFailure::Log, async move {
             let address = ([127, 0, 0, 1], 1).into();
             let permit = ConnectionLimiter::new("mqtt", 1).admit(address, now()).unwrap();
@@ -75,8 +76,8 @@ impl Connection {
 
 pub(super) async fn prepare() {
     for (client, filter) in SUBSCRIBERS {
-        let (packet_id, qos) =
-            (NonZeroU16::MIN, if filter == "t" { QoS::ExactlyOnce } else { QoS::AtLeastOnce });
+        let packet_id = NonZeroU16::MIN;
+        let qos = if filter == "t" { QoS::ExactlyOnce } else { QoS::AtLeastOnce };
         let subscribe = async |broker: &Broker| {
             let request = Packet::Subscribe { packet_id, topic_filters: vec![(filter.into(), qos)] };
             let granted = Packet::SubscribeAck { packet_id, status: vec![SubscribeReturnCode::Success(qos)] };
@@ -107,9 +108,11 @@ struct Model {
 
 impl Model {
     async fn publish(&self, broker: &Broker) -> Attempt {
-        let (mut connection, mut is_last) = (Connection::open(broker, PUBLISHER).await?, false);
+        let mut connection = Connection::open(broker, PUBLISHER).await?;
+        let mut is_last = false;
         while !is_last {
-            let (number, stage) = (self.published.get(), self.stage.get());
+            let number = self.published.get();
+            let stage = self.stage.get();
             let packet_id = NonZeroU16::MIN.saturating_add(number as u16 % 3);
             is_last = is_healed() && stage == Stage::New;
             if stage != Stage::Stored {
@@ -141,7 +144,8 @@ impl Model {
     }
 
     fn accept(&self, client: &str, publish: &Publish) -> Packet {
-        let (number, packet_id) = (number(&publish.payload), publish.packet_id.unwrap());
+        let number = number(&publish.payload);
+        let packet_id = publish.packet_id.unwrap();
         note!("{client} got {number} as packet {packet_id}");
         if publish.qos == QoS::AtLeastOnce {
             count(Seen::SharedDelivery);

@@ -127,7 +127,8 @@ pub(super) async fn prepare() {
 
 /// The client never repeats a message, so every duplicate comes from the brokers.
 async fn publish(broker: &Broker) -> Attempt {
-    let (queue, mut is_last) = (handle(broker), false);
+    let queue = handle(broker);
+    let mut is_last = false;
     while !is_last {
         pause(500).await;
         is_last = is_healed();
@@ -154,7 +155,8 @@ fn record(client: &str, Delivery { payload, redelivered, count: requeues, .. }: 
     count(if *redelivered { Seen::Redelivered } else { Seen::Delivered });
     let message = &mut SINK.0.lock()[number as usize];
     message.first_deliveries += usize::from(!redelivered);
-    (message.deliveries, message.reloads.1) = (message.deliveries + 1, reloads());
+    message.deliveries = message.deliveries + 1;
+    message.reloads.1 = reloads();
     check!(
         u64::from(*requeues) < message.deliveries_max(),
         "delivery limit: queue delivered {number} after {requeues} requeues"
@@ -187,7 +189,8 @@ pub(super) async fn run() {
     };
     let worker = |client| retry(client, None, async move |broker| work(client, broker).await).boxed_local();
     first(vec![produce.boxed_local(), worker("queue worker 0"), worker("queue worker 1")]).await;
-    let (stored, mut previous) = (read_all("queue", "audit").await, None);
+    let stored = read_all("queue", "audit").await;
+    let mut previous = None;
     for (message, number) in SINK.0.lock().iter().zip(0..) {
         let copies = stored.iter().filter(|it| **it == number).count();
         if message.is_confirmed {

@@ -69,7 +69,9 @@ pub(super) struct Producer {
 impl Producer {
     /// The broker generates a name if `name` is empty.
     pub(super) async fn open(broker: &Broker, topic: &TopicName, name: &str) -> Attempt<Self> {
-        let (session, topic, events) = (broker.session.clone(), topic.clone(), Recorder::new());
+        let session = broker.session.clone();
+        let topic = topic.clone();
+        let events = Recorder::new();
         let spec = ProducerSpec { name: name.to_owned(), ..events.producer_spec() };
         let open =
             async move { Ok(Self { handle: session.producer(&topic, spec, None).await?, session, events }) };
@@ -118,7 +120,9 @@ impl Consumer {
         subscription: &str,
         kind: SubscriptionType,
     ) -> Attempt<Self> {
-        let (session, topic, events) = (broker.session.clone(), topic.clone(), Recorder::new());
+        let session = broker.session.clone();
+        let topic = topic.clone();
+        let events = Recorder::new();
         let spec =
             ConsumerSpec { kind, initial: InitialPosition::Earliest, ..events.consumer_spec(subscription) };
         let options = SubscribeOptions { create_topic: true, schema: None };
@@ -177,7 +181,9 @@ pub(super) async fn create(local: &str, subscriptions: &[&str]) {
 
 /// Reloads a topic, and returns the backlog of a subscription.
 pub(super) async fn read_all(local: &str, subscription: &str) -> Vec<u64> {
-    let (name, client, mut backlog) = (&topic(local), &format!("{local} auditor"), Vec::new());
+    let name = &topic(local);
+    let client = &format!("{local} auditor");
+    let mut backlog = Vec::new();
     let mut last = None;
     let read = retry(client, Some(name), async |broker| {
         broker.admin.topic(name).await?.unload().await;

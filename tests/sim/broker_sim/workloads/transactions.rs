@@ -50,8 +50,8 @@ pub(super) async fn prepare() {
 
 async fn enrol(client: &str, id: TransactionId, name: &str, subscription: Option<&str>) -> Option<()> {
     let subscription = subscription.map(|it| SubscriptionName::parse(it).unwrap());
-    let (participant, broker) =
-        (Participant { topic: topic(name).to_string(), subscription }, find(client, None).await);
+    let participant = Participant { topic: topic(name).to_string(), subscription };
+    let broker = find(client, None).await;
     connect(client, &broker, async { Ok(Transactions(&broker.session).add(id, participant).await?) }).await
 }
 
@@ -177,7 +177,8 @@ impl Model {
 }
 
 async fn none_is_open(broker: &Broker) -> Attempt {
-    let (admin, mut open) = (broker.admin.transactions(), 0);
+    let admin = broker.admin.transactions();
+    let mut open = 0;
     for coordinator in 0..COORDINATORS {
         open += admin.coordinator_stats(coordinator).await?.active;
     }
@@ -188,7 +189,8 @@ async fn none_is_open(broker: &Broker) -> Attempt {
 }
 
 pub(super) async fn run() {
-    let (model, input) = (Model::default(), Log::new("input"));
+    let model = Model::default();
+    let input = Log::new("input");
     let waiting = || input.confirmed.get().saturating_sub(model.processed.borrow().len() as u64);
     let produce = async {
         input.produce(1, async || until(|| waiting() < 2 || is_healed()).await).await;

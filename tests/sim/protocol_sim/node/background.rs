@@ -88,7 +88,8 @@ impl World {
         if to > n.watermark && n.steps.as_ref().is_some_and(|steps| steps.health() == Health::Serving) {
             n.watermark = to;
             n.arrivals += 1;
-            let (order, me) = (n.arrivals, n.me.clone());
+            let order = n.arrivals;
+            let me = n.me.clone();
             self.check.watermark_told(&me, LedgerId(to));
             self.take(node, order, (0, 0), Req::Watermark { to: LedgerId(to) });
             self.pump(node);
@@ -145,7 +146,8 @@ impl World {
         let proc = self.store_proc(node);
         self.resume(proc);
         let n = &mut self.nodes[node];
-        let (stalled, backlog) = (std::mem::take(&mut n.stalled), std::mem::take(&mut n.backlog));
+        let stalled = std::mem::take(&mut n.stalled);
+        let backlog = std::mem::take(&mut n.backlog);
         for event in stalled {
             self.node_soon(node, 0, event);
         }

@@ -33,7 +33,8 @@ impl World {
             }
             Err(error) => return self.check.broken(format!("b{node} does not open: {error}")),
         };
-        let (health, before) = (steps.health(), n.me.clone());
+        let health = steps.health();
+        let before = n.me.clone();
         if health == Health::Serving || n.damaged {
             n.me.incarnation = steps.incarnation();
         }
@@ -42,7 +43,8 @@ impl World {
             n.damaged = false;
             self.check.promoted(&before, &n.me);
         }
-        let (me, damaged) = (n.me.clone(), n.damaged);
+        let me = n.me.clone();
+        let damaged = n.damaged;
         self.trace.note(self.now, "start", node as u64, 0, || format!("{me} starts: {health:?}"));
         if health != Health::Serving && !damaged {
             return self.check.broken(format!("S9: a crash alone made {me} {health:?}"));
@@ -121,11 +123,13 @@ impl World {
     fn promote(&mut self, node: usize) {
         self.stop_store(node);
         let torn = self.rng.below(3) == 0;
-        let (dice, variant) = (self.rng.next_u64(), self.rng.next_u64());
+        let dice = self.rng.next_u64();
+        let variant = self.rng.next_u64();
         let n = &mut self.nodes[node];
         n.disks += 1;
         n.config = config(n.number, n.disks);
-        let (disk, before) = (n.disk.clone(), n.disk.fork());
+        let disk = n.disk.clone();
+        let before = n.disk.fork();
         if torn {
             disk.record();
         }
@@ -162,7 +166,8 @@ impl World {
 
     /// Cuts a bookie's power, either now or, if `torn`, in the middle of its store's next disk work.
     pub(crate) fn crash(&mut self, node: usize, torn: bool) {
-        let (dice, variant) = (self.rng.next_u64(), self.rng.next_u64());
+        let dice = self.rng.next_u64();
+        let variant = self.rng.next_u64();
         let n = &mut self.nodes[node];
         let mut steps = n.steps.take();
         n.disk = match (&mut steps, torn) {
@@ -202,7 +207,8 @@ impl World {
 
     /// Flips a bit in a file of a running store, and schedules a disk replacement.
     pub(crate) fn flip(&mut self, node: usize) {
-        let (dice, bit) = (self.rng.next_u64(), self.rng.below(8) as u8);
+        let dice = self.rng.next_u64();
+        let bit = self.rng.below(8) as u8;
         let n = &mut self.nodes[node];
         let wanted = |path: &Path| path.extension().is_some_and(|e| e == "jnl" || e == "seg");
         let files: Vec<_> = n.disk.files().into_iter().filter(|(p, len)| *len > 0 && wanted(p)).collect();

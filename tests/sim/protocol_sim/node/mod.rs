@@ -118,7 +118,8 @@ fn config(number: usize, disks: u64) -> Config {
     config.journal_file_size_first = 32 << 10;
     config.batch_bytes = 1500;
     config.write_cache = 8000;
-    (config.segment_files, config.footer_cache) = (2, 500);
+    config.segment_files = 2;
+    config.footer_cache = 500;
     config.block_bytes = 700;
     config.block_cache = 4096;
     config.seed = Some(1000 * disks + number as u64 + 1);

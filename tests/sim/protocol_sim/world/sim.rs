@@ -68,7 +68,8 @@ impl Sim {
         w.pass(at);
         w.trace.event(at, seq, &ev);
         if let Ev::StartBroker(proc) = ev {
-            let (alive, controller) = (w.procs[proc].alive, proc == w.plan.brokers);
+            let alive = w.procs[proc].alive;
+            let controller = proc == w.plan.brokers;
             drop(w);
             match (alive, controller) {
                 // Two restarts were scheduled, and the first has already happened.
@@ -98,7 +99,8 @@ impl Sim {
 
     /// Drops all futures, to break the reference cycle between them and the simulation.
     pub(crate) fn clear(&self) {
-        let (tasks, spawned) = (self.tasks.take(), self.spawned.take());
+        let tasks = self.tasks.take();
+        let spawned = self.spawned.take();
         let calls = std::mem::take(&mut self.w.borrow_mut().calls);
         drop((tasks, spawned, calls));
     }

@@ -124,7 +124,8 @@ impl Caller {
     }
 
     pub(super) fn after(&self, event: Event) -> (Self, Effects) {
-        let (mut next, mut seen) = (self.clone(), Effects::default());
+        let mut next = self.clone();
+        let mut seen = Effects::default();
         match (event, self.machine.clone()) {
             (Event::RequestLate(slot, request), _) => {
                 return self.after(Event::Answer(slot, intern(request.late())));
@@ -137,7 +138,8 @@ impl Caller {
             }
             (Event::TxnLost(record, at), _) => {
                 let theirs = Some((Box::new(LedgerRecord::clone(&record)), at));
-                (next.txn, next.outcome) = (None, Some(ChangeOutcome::Lost(theirs)));
+                next.txn = None;
+                next.outcome = Some(ChangeOutcome::Lost(theirs));
             }
             (Event::Recovers(record, over), _) => {
                 let mut out = Vec::new();
@@ -175,7 +177,8 @@ impl Caller {
             None => Machine::Resumer(state, over),
             Some(resume::Verdict::Recover) => Machine::None,
             Some(resume::Verdict::Resume(last)) => {
-                let (record, limits) = (state.record().clone(), writer::Limits::default());
+                let record = state.record().clone();
+                let limits = writer::Limits::default();
                 let resumed = writer::State::resumed(record, over, limits, state.term(), last);
                 return self.writer_effects(resumed, Vec::new());
             }
@@ -210,7 +213,9 @@ impl Caller {
         while !out.is_empty() {
             match out.remove(0) {
                 writer::Effect::Send(writer::SlotAdd { slot, generation, entries, .. }) => {
-                    let (term, lac, lafr) = (state.term(), state.lac(), state.lafr());
+                    let term = state.term();
+                    let lac = state.lac();
+                    let lafr = state.lafr();
                     let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
                     let to = state.slot(slot).bookie.as_ref().expect("a vacant slot gets no entries");
                     seen.requests.push((index_of(slot, to), intern(Request::Add { generation, add })));
@@ -241,7 +246,8 @@ impl Caller {
         over: Revision,
         mut out: Vec<recovery::Effect>,
     ) -> Effects {
-        let (term, mut seen) = (state.record().term, Effects::default());
+        let term = state.record().term;
+        let mut seen = Effects::default();
         while !out.is_empty() {
             match out.remove(0) {
                 recovery::Effect::Fence { slot, from, to } => {

@@ -85,7 +85,8 @@ struct Search<F> {
 /// Searches until all states are visited, an invariant is violated, or `most` states are completely explored
 /// (with all their successors). Calls `on_state` for each completely explored state.
 pub(super) fn explore(world: World, most: u64, seed: u64, on_state: impl FnMut(&State)) -> Found {
-    let (start, finished) = (world.start, Fingerprints(vec![0; (most + most / 8 + 1) as usize]));
+    let start = world.start;
+    let finished = Fingerprints(vec![0; (most + most / 8 + 1) as usize]);
     let (successors, path, found) = Default::default();
     let mut search = Search { world, rng: Rng::seeded(seed), finished, on_state, successors, path, found };
     loop {

@@ -111,7 +111,8 @@ impl State {
     pub(super) fn fingerprint_under(&self, n: usize) -> u64 {
         let Bounds { entries, recoverers, resumers, takeovers, crashes, faults, readmissions, .. } =
             self.left;
-        let (acked, revision) = (self.acked.map_or(0, |id| id.0 as u8 + 1), self.revision.0 as u8);
+        let acked = self.acked.map_or(0, |id| id.0 as u8 + 1);
+        let revision = self.revision.0 as u8;
         let owners = recoverers | resumers << 2 | takeovers << 4 | (self.epoch as u8) << 6;
         let counts = u64::from_le_bytes([entries, owners, crashes, faults, readmissions, acked, revision, 1]);
         let record = self.record.numbers(LedgerRecord::permuted)[n];
@@ -200,7 +201,8 @@ impl State {
         let mut when = |possible: bool, event| possible.then(|| may(event));
         match &caller.machine {
             Machine::Writer(writer) => {
-                let (open, settled) = (*writer.status() == writer::Status::Open, !writer.changing());
+                let open = *writer.status() == writer::Status::Open;
+                let settled = !writer.changing();
                 let drained = writer.lac() == writer.last_sent() && self.acked.is_some();
                 when(open && self.left.entries > 0, Event::Appends);
                 when(settled && (drained || !open), Event::Closes);
@@ -296,8 +298,8 @@ impl World {
             Step::RecoveryStarts { epoch } => self.start_recovery(&mut state, epoch)?,
             Step::ResumingStarts { epoch } => {
                 state.left.resumers -= 1;
-                let (caller_id, event) =
-                    (self.new_caller(&mut state, epoch), Event::Resumes(state.record, state.revision));
+                let caller_id = self.new_caller(&mut state, epoch);
+                let event = Event::Resumes(state.record, state.revision);
                 self.apply(&mut state, caller_id, event)?;
             }
             Step::TxnArrives(caller_id) => self.transact(&mut state, caller_id)?,
@@ -336,7 +338,8 @@ impl World {
     /// Adds the recoverer or resumer that has just been taken from the bounds.
     fn new_caller(&self, state: &mut State, epoch: u64) -> CallerId {
         let [all, left] = [self.start.left, state.left].map(|it| it.recoverers + it.resumers);
-        let (payload, has_spare) = (all - left, state.left.has_spare);
+        let payload = all - left;
+        let has_spare = state.left.has_spare;
         state.callers[usize::from(payload)] =
             intern(Caller { epoch, payload, has_spare, ..Caller::default() });
         payload.into()
@@ -344,7 +347,8 @@ impl World {
 
     fn start_recovery(&mut self, state: &mut State, epoch: u64) -> CheckResult {
         state.left.recoverers -= 1;
-        let (caller_id, before) = (self.new_caller(state, epoch), LedgerRecord::clone(&state.record));
+        let caller_id = self.new_caller(state, epoch);
+        let before = LedgerRecord::clone(&state.record);
         let term = owner(epoch).recovery_term(before.term);
         state.record =
             intern(LedgerRecord { state: LedgerState::Recovering, term, resumable: false, ..before });
@@ -369,8 +373,9 @@ impl World {
         let can_affect_outcome =
             state.callers.map(|caller| !self.compares || caller.can_affect_outcome(state.revision));
         if !can_affect_outcome.contains(&true) && !state.may_open() {
-            (state.left, state.bookies, state.callers) =
-                (Bounds::default(), self.start.bookies, [self.nobody; _]);
+            state.left = Bounds::default();
+            state.bookies = self.start.bookies;
+            state.callers = [self.nobody; _];
             return;
         }
         for (caller, can_affect_outcome) in state.callers.iter_mut().zip(can_affect_outcome) {
@@ -387,7 +392,8 @@ impl World {
             && state.left.resumers == 0
             && !state.callers[1..].iter().any(has_writer)
         {
-            (state.left.entries, state.left.readmissions) = (0, 0);
+            state.left.entries = 0;
+            state.left.readmissions = 0;
         }
         // An unsynced write differs from a synced one only if its bookie crashes. So sync a bookie at once if
         // more bookies are unsynced than crashes remain. A crash of that bookie is still explored, on the

@@ -41,7 +41,8 @@ fn filled(limits: Limits, count: u64, now: Instant) -> Window<u64> {
 
 #[test]
 fn a_small_add_overtakes_queued_large_ones_and_these_still_time_out() {
-    let (start, mut window) = (Instant::now(), Window::new(limits(512 << 10, 1 << 30)));
+    let start = Instant::now();
+    let mut window = Window::new(limits(512 << 10, 1 << 30));
     (0..3).for_each(|n| window.offer(Incarnation(1), add_of_size(100_000), n, start).unwrap());
     window.opened(1 << 30);
     let later = start + Duration::from_secs(1);
@@ -105,7 +106,8 @@ fn timed_out_add_keeps_its_credit() {
 
 #[test]
 fn a_long_queue_does_not_time_out_while_the_bookie_works_through_it() {
-    let (start, second) = (Instant::now(), Duration::from_secs(1));
+    let start = Instant::now();
+    let second = Duration::from_secs(1);
     let mut window = filled(limits(ROW, 100 * ROW), 40, start);
     window.opened(ROW);
     let mut completions = vec![];
@@ -149,7 +151,8 @@ fn a_large_add_and_those_behind_it_get_time_for_its_size() {
 #[test]
 fn a_stall_of_this_process_is_excused_once() {
     let start = Instant::now();
-    let (mut window, mut completions) = (filled(limits(ROW, 100 * ROW), 1, start), vec![]);
+    let mut window = filled(limits(ROW, 100 * ROW), 1, start);
+    let mut completions = vec![];
     window.expire(start + Duration::from_secs(5), &mut completions);
     assert_eq!((completions.len(), window.due()), (0, Some(start + Duration::from_secs(6))));
     window.expire(start + Duration::from_secs(8), &mut completions);
@@ -158,7 +161,8 @@ fn a_stall_of_this_process_is_excused_once() {
 
 #[test]
 fn time_in_a_deep_queue_does_not_count_as_latency() {
-    let (start, count) = (Instant::now(), 4 * LATENCY_BYTES / ROW);
+    let start = Instant::now();
+    let count = 4 * LATENCY_BYTES / ROW;
     let mut window = filled(limits(usize::MAX, usize::MAX), count as u64, start);
     window.opened(usize::MAX);
     window.next_batch(start);
@@ -207,9 +211,13 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn every_add_completes_once_and_limits_hold(steps in prop::collection::vec(step(), 0..200)) {
-        let (mut window, mut now, mut offered) = (Window::new(limits(3 * ROW, 8 * ROW)), Instant::now(), 0);
-        let (mut completions, mut counts) = (vec![], BTreeMap::<u64, u32>::new());
-        let (mut last_sent, mut open) = (None, false);
+        let mut window = Window::new(limits(3 * ROW, 8 * ROW));
+        let mut now = Instant::now();
+        let mut offered = 0;
+        let mut completions = vec![];
+        let mut counts = BTreeMap::<u64, u32>::new();
+        let mut last_sent = None;
+        let mut open = false;
         for step in steps {
             match step {
                 Step::Offer(incarnation) => {

@@ -18,7 +18,8 @@ fn run(health: &Health, from: Instant, seconds: u64, millis: &[u64]) -> Instant 
 
 #[test]
 fn slow_is_four_times_the_median_for_five_seconds() {
-    let (health, start) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let start = Instant::now();
     let now = run(&health, start, 4, &[2, 2, 40]);
     assert_eq!(health.slow(now), [], "not yet");
     let now = run(&health, now, 3, &[2, 2, 40]);
@@ -29,7 +30,8 @@ fn slow_is_four_times_the_median_for_five_seconds() {
 
 #[test]
 fn short_pause_or_latency_below_the_floor_is_not_slow() {
-    let (health, start) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let start = Instant::now();
     let now = run(&health, start, 2, &[1, 1, 900]);
     let now = run(&health, now, 20, &[1, 1, 4]);
     assert_eq!(health.slow(now), [], "4 ms is below the floor");
@@ -37,7 +39,8 @@ fn short_pause_or_latency_below_the_floor_is_not_slow() {
 
 #[test]
 fn only_the_slowest_is_quarantined_and_old_samples_expire() {
-    let (health, start) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let start = Instant::now();
     let now = run(&health, start, 20, &[1, 1, 1, 50, 60]);
     assert_eq!(health.slow(now), [id(4)]);
     assert_eq!(health.slow(now + SAMPLE_TTL), []);
@@ -51,7 +54,8 @@ fn quarantined(health: &Health, now: Instant) -> bool {
 
 #[test]
 fn consecutive_quarantines_double_up_to_an_hour() {
-    let (health, mut now) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let mut now = Instant::now();
     for minutes in [1, 2, 4, 8, 16, 32, 60, 60] {
         let begun = run(&health, now, 6, &[2, 2, 40]);
         assert!(quarantined(&health, begun), "before {minutes} min");
@@ -66,7 +70,8 @@ fn consecutive_quarantines_double_up_to_an_hour() {
 
 #[test]
 fn doubling_resets_after_being_fast_for_the_quarantine_duration() {
-    let (health, start) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let start = Instant::now();
     let now = run(&health, start, 6, &[2, 2, 40]) + QUARANTINE.first;
     let now = run(&health, now, 6, &[2, 2, 40]) + QUARANTINE.first * 2;
     let short = run(&health, now, 60, &[2, 2, 2]);
@@ -83,7 +88,8 @@ fn doubling_resets_after_being_fast_for_the_quarantine_duration() {
 
 #[test]
 fn quarantined_bookie_that_becomes_fast_is_released_early() {
-    let (health, start) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let start = Instant::now();
     let now = run(&health, start, 6, &[2, 2, 40]);
     // A slow bookie leaves quarantine early only after its average latency has been low for five seconds.
     let now = run(&health, now, 5, &[2, 2, 2]);
@@ -94,7 +100,8 @@ fn quarantined_bookie_that_becomes_fast_is_released_early() {
 
 #[test]
 fn generation_advances_at_and_during_a_quarantine() {
-    let (health, start) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let start = Instant::now();
     let now = run(&health, start, 4, &[2, 2, 40]);
     assert_eq!(health.generation(), 0);
     let now = run(&health, now, 3, &[2, 2, 40]);
@@ -105,7 +112,8 @@ fn generation_advances_at_and_during_a_quarantine() {
 
 #[test]
 fn median_is_cached() {
-    let (health, start) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let start = Instant::now();
     run(&health, start, 1, &[2, 2, 2]);
     let computed = || health.tracks.lock().median;
     let at = start + Duration::from_secs(1);
@@ -122,7 +130,8 @@ fn median_is_cached() {
 
 #[test]
 fn one_stall_does_not_make_a_rarely_used_bookie_slow() {
-    let (health, start) = (Health::default(), Instant::now());
+    let health = Health::default();
+    let start = Instant::now();
     for second in 0..40 {
         let stalled = if second == 3 { 2500 } else { 1 };
         for (n, took) in (0..).zip([1, 1, stalled]) {

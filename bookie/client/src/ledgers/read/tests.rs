@@ -22,7 +22,9 @@ async fn world(holders: &[usize]) -> (MemoryBookies, LedgerView) {
     let bookies = MemoryBookies::new(3);
     for at in holders {
         let (tell, told) = futures::channel::oneshot::channel();
-        let (ledger, term, entries) = (LEDGER, Term(1), vec![entry()]);
+        let ledger = LEDGER;
+        let term = Term(1);
+        let entries = vec![entry()];
         let add = Add { ledger, term, lac: None, lafr: None, attributes: None, entries };
         bookies.add(&bookies.refs()[*at], add, Box::new(move |result| drop(tell.send(result))));
         told.await.unwrap().unwrap();
@@ -77,7 +79,8 @@ async fn without_budget_the_hedge_waits_for_the_maximum_delay() {
 #[tokio::test]
 async fn not_found_tries_the_next_bookie_and_absence_needs_a_quorum() {
     let (bookies, view) = world(&[2]).await;
-    let (hedge, start) = (Hedge::default(), Instant::now());
+    let hedge = Hedge::default();
+    let start = Instant::now();
     assert_eq!(read(&bookies, &view, &hedge).await, Ok(vec![entry()]));
     assert!(start.elapsed() < Duration::from_millis(90), "no percentile was waited for");
     let (bookies, view) = world(&[]).await;

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 /// Four bookies with measured health, a lag limit of 1000 bytes and the production timeouts of recovery.
 fn measured() -> (World, Arc<Health>) {
-    let (mut w, health) = (world(4, THREE), Arc::new(Health::default()));
+    let mut w = world(4, THREE);
+    let health = Arc::new(Health::default());
     w.bookies.health = Some(health.clone());
     w.client = LedgerClient::new(LedgerClientDeps {
         rpc: Arc::new(w.bookies.clone()),
@@ -39,7 +40,8 @@ fn outrun_the_third_bookie(w: &World, o: &mut Open) -> Option<EntryId> {
 async fn acknowledgements_wait_for_a_healthy_bookie_at_the_lag_limit_or_with_a_backlog() {
     for (backlogged, acknowledged) in [(false, Some(EntryId(1))), (true, None)] {
         let (w, health) = measured();
-        let (mut o, third) = (open(&w).await, w.bookies.refs().remove(2).id);
+        let mut o = open(&w).await;
+        let third = w.bookies.refs().remove(2).id;
         let before = o.writer.view();
         health.set_backlogged(&third, backlogged);
         assert_eq!(outrun_the_third_bookie(&w, &mut o), acknowledged);
@@ -52,7 +54,8 @@ async fn acknowledgements_wait_for_a_healthy_bookie_at_the_lag_limit_or_with_a_b
 #[tokio::test]
 async fn a_slow_bookie_is_not_waited_for() {
     let (w, health) = measured();
-    let (mut o, refs) = (open(&w).await, w.bookies.refs());
+    let mut o = open(&w).await;
+    let refs = w.bookies.refs();
     for second in 0..10 {
         for (bookie, took) in refs.iter().zip([1, 1, 100]) {
             let now = Instant::now() + Duration::from_secs(second);
@@ -80,9 +83,11 @@ async fn abandoned(w: &World, count: usize) -> Vec<LedgerId> {
 #[tokio::test(start_paused = true)]
 async fn mass_recovery_waits_for_a_bookie_that_works_through_its_queue() {
     let (w, _) = measured();
-    let (ids, refs) = (abandoned(&w, 1000).await, w.bookies.refs());
+    let ids = abandoned(&w, 1000).await;
+    let refs = w.bookies.refs();
     let recoveries = (0..).zip(ids).map(|(nth, id)| {
-        let (w, busy) = (&w, &refs[2].id);
+        let w = &w;
+        let busy = &refs[2].id;
         async move {
             // The bookie starts after a second, and answers the last fence after four.
             w.bookies.faults(busy, |faults| faults.delay = Duration::from_millis(1000 + 3 * nth));

@@ -13,7 +13,8 @@ async fn acquire(w: &World, epoch: u64) -> Ownership {
 }
 
 async fn create(w: &World, owner: &Ownership, texts: &[&str]) -> Open {
-    let (id, target) = (w.client.allocate_id(None).await.unwrap(), w.client.default_target());
+    let id = w.client.allocate_id(None).await.unwrap();
+    let target = w.client.default_target();
     let plan = w.client.plan_create_with(id, attributes(), target, Some(owner.clone())).unwrap();
     let revision = commit(w, plan.compares.clone(), plan.ops.clone()).await;
     let (tx, events) = mpsc::channel(100);
@@ -41,7 +42,8 @@ async fn each_owner_continues_the_ledger_without_a_metadata_write() {
     for (quorum, first) in [(THREE, &["a", "b"][..]), (THREE, &[]), ((4, 2, 2), &["a", "b", "c", "d", "e"])] {
         let w = world(4, quorum);
         let mut open = create(&w, &acquire(&w, 1).await, first).await;
-        let (key, mut texts) = (w.keys.ledger(open.writer.ledger()), first.to_vec());
+        let key = w.keys.ledger(open.writer.ledger());
+        let mut texts = first.to_vec();
         let created = w.meta.get(&key).await.unwrap();
         for (epoch, text) in [(2, "x"), (3, "y")] {
             let mut next = resume(&w, &open, &acquire(&w, epoch).await).await.unwrap();
@@ -130,7 +132,8 @@ async fn a_former_owner_neither_changes_the_ensemble_nor_recovers() {
     let w = world(4, THREE);
     let first = acquire(&w, 1).await;
     let mut old = create(&w, &first, &["a"]).await;
-    let (id, second) = (old.writer.ledger(), acquire(&w, 2).await);
+    let id = old.writer.ledger();
+    let second = acquire(&w, 2).await;
     let before = record(&w, id).await;
     w.bookies.faults(&w.bookies.refs()[0].id, |it| it.down = true);
     assert_eq!(failure_of_an_append(&mut old).await, Some(AppendError::Fenced));
@@ -156,12 +159,15 @@ async fn a_resumed_writer_changes_the_ensemble_and_the_next_owner_then_recovers(
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_attempts_share_their_requests() {
-    let (w, mut all) = (world(3, THREE), Vec::new());
+    let w = world(3, THREE);
+    let mut all = Vec::new();
     let first = acquire(&w, 1).await;
     for _ in 0..200 {
         all.push(create(&w, &first, &["a"]).await);
     }
-    let (owner, begun, mut requests) = (acquire(&w, 2).await, Instant::now(), 0);
+    let owner = acquire(&w, 2).await;
+    let begun = Instant::now();
+    let mut requests = 0;
     w.bookies.stepping(true);
     let mut attempts = Box::pin(join_all(all.iter().map(|old| resume(&w, old, &owner))));
     let resumed = loop {

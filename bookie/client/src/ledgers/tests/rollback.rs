@@ -29,7 +29,8 @@ async fn open_ledger_deleted_after_the_backup_closes_empty_even_if_a_bookie_has_
     let mut o = open(&w).await;
     o.append(&["a", "b"]);
     o.until(|p| p.lafr == Some(EntryId(1))).await;
-    let (view, refs) = (o.writer.view(), w.bookies.refs());
+    let view = o.writer.view();
+    let refs = w.bookies.refs();
     for bookie in &refs[1..] {
         w.bookies.delete(bookie, view.id).await.unwrap();
     }

@@ -224,7 +224,8 @@ proptest! {
             .collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let chosen = placement(view(&names), seed).choose(wanted, &[]);
-        let (zones_all, total) = (counts.iter().filter(|count| **count > 0).count(), names.len());
+        let zones_all = counts.iter().filter(|count| **count > 0).count();
+        let total = names.len();
         prop_assert_eq!(chosen.len(), wanted.min(total));
         let distinct: BTreeSet<&BookieRef> = chosen.iter().collect();
         prop_assert_eq!(distinct.len(), chosen.len());
@@ -290,7 +291,8 @@ fn a_rack_setting_overrides_the_bookies_own_labels() {
 /// The percentage of single choices that go to the first of three bookies.
 fn share(free: [u64; 3], latency_ms: [u64; 3]) -> usize {
     let names = ["a1", "a2", "a3"];
-    let (mut view, health) = (view(&names), Arc::new(Health::default()));
+    let mut view = view(&names);
+    let health = Arc::new(Health::default());
     for ((name, bytes), millis) in names.into_iter().zip(free).zip(latency_ms) {
         view.bookies.get_mut(&id(name)).unwrap().record.as_mut().unwrap().capacity_bytes = 0;
         view.settings.free_space.insert(id(name), FreeSpace { bytes, total: 0 });

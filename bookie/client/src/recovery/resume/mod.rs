@@ -36,14 +36,16 @@ pub(crate) async fn resume(
         return Ok(None);
     }
     let Verdict::Resume(last) = fence(&inner, &mut state).await else { return Ok(None) };
-    let (record, limits) = (state.record().clone(), inner.limits.clone());
+    let record = state.record().clone();
+    let limits = inner.limits.clone();
     let resumed = writer::state::State::resumed(record, revision, limits, state.term(), last);
     Ok(Some(Resumed { writer: Box::new(LedgerWriter::new(resumed, inner, owner, events)), last }))
 }
 
 /// Fences all members, and waits for them as long as a recovery would.
 async fn fence(inner: &Inner, state: &mut State) -> Verdict {
-    let (fence, mut calls) = ((state.record().id, state.term()), FuturesUnordered::new());
+    let fence = (state.record().id, state.term());
+    let mut calls = FuturesUnordered::new();
     let mut wait = FenceWait::new(&inner.silences, &inner.recovery, Instant::now());
     for (slot, to) in state.members() {
         wait.sent(slot, &to.id);

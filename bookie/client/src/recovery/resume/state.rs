@@ -68,7 +68,8 @@ impl State {
         let ends = || (0..).zip(&self.ends).filter_map(|(slot, end)| Some((slot, end.as_ref()?)));
         let last = ends().filter_map(|(_, end)| end.last).max_by_key(|last| last.id);
         let next = last.map_or(EntryId(0), |last| last.id.next());
-        let (fragment, lafr) = (self.record.last_fragment(), ends().filter_map(|(_, end)| end.lafr).max());
+        let fragment = self.record.last_fragment();
+        let lafr = ends().filter_map(|(_, end)| end.lafr).max();
         let first = lafr.map_or(EntryId(0), EntryId::next).max(fragment.first);
         let is_complete = |(slot, end): (u32, &LedgerEnd)| {
             let job = |last| Job { fragment: 0, slot, ids: IdRange { first, last }, keep: None, copies: 0 };

@@ -16,7 +16,8 @@ const LEDGER: LedgerId = LedgerId(7);
 const LAST: u64 = 49;
 
 fn entry(id: u64) -> Entry {
-    let (messages, first_index) = (1, MessageIndex(id));
+    let messages = 1;
+    let first_index = MessageIndex(id);
     let header =
         Header { kind: Kind::Messages, messages, first_index, timestamp_ms: 0, bytes_before: id * 100 };
     Entry::new(LEDGER, EntryId(id), header, Bytes::from(format!("payload {id} {}", "x".repeat(60))))

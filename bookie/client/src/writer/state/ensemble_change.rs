@@ -179,7 +179,7 @@ impl State {
         for (at, fragment) in fragments.iter().enumerate() {
             let end = fragments.get(at + 1).map_or(self.acked_end, |next| next.first);
             let held = fragment.ensemble.iter().zip(0..).find(|(member, _)| member.as_ref() == Some(holder));
-            let (Some((_, slot)), true) = (held, fragment.first < end) else { continue };
+            let Some((_, slot)) = held.filter(|_| fragment.first < end) else { continue };
             match ranges.last_mut() {
                 Some(before) if before.slot == slot && before.last == fragment.first.previous() => {
                     before.last = end.previous();

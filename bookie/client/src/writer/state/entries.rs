@@ -215,7 +215,8 @@ impl State {
             })
             .collect();
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
-            let (first, last) = (first.id, last.id);
+            let first = first.id;
+            let last = last.id;
             let generation = self.slots[slot as usize].generation;
             out.push(Effect::Send(SlotAdd { slot, generation, first, last, entries }));
         }

@@ -58,8 +58,8 @@ impl Limits {
     #[must_use]
     pub fn for_entries(bytes: usize) -> Self {
         let usual = Self::default();
-        let (entry_bytes_max, lag_bytes_max) =
-            (usual.entry_bytes_max.max(bytes), usual.lag_bytes_max.max(2 * bytes));
+        let entry_bytes_max = usual.entry_bytes_max.max(bytes);
+        let lag_bytes_max = usual.lag_bytes_max.max(2 * bytes);
         Self { entry_bytes_max, lag_bytes_max, ..usual }
     }
 }

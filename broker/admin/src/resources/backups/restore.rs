@@ -62,8 +62,8 @@ async fn status(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Se
 }
 
 async fn begin(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Sealed> {
-    let ((request, _), restore) =
-        (Parts::of(rest, req).next::<RestoreNamespace>().await?, restore(rest, name).await?);
+    let (request, _) = Parts::of(rest, req).next::<RestoreNamespace>().await?;
+    let restore = restore(rest, name).await?;
     for policy in restore.persistence(&request).map_err(failure)? {
         check_persistence(rest, name, Some(&policy)).await.map_err(|error| {
             let advice =
@@ -88,7 +88,8 @@ async fn cancel(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Se
 }
 
 async fn topic(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Sealed> {
-    let ((image, _), origin) = (Parts::of(rest, req).next().await?, req.query(ORIGIN).unwrap_or_default());
+    let (image, _) = Parts::of(rest, req).next().await?;
+    let origin = req.query(ORIGIN).unwrap_or_default();
     answer(restore(rest, topic.namespace()).await?.topic(origin, topic, image).await)
 }
 

@@ -47,8 +47,8 @@ pub(super) struct Clients {
 impl Clients {
     /// Fails if a broker does not answer, because a partial list would look complete.
     pub(super) async fn of_cluster(rest: &Rest) -> RestResult<Self> {
-        let (own, mut all) =
-            (async { amqp::Connections(&rest.amqp).clients(&rest.session, node(rest)) }, Self::default());
+        let own = async { amqp::Connections(&rest.amqp).clients(&rest.session, node(rest)) };
+        let mut all = Self::default();
         for (member, answer) in
             every_broker::ask(rest, "/api/connections?local=true", every_broker::TIMEOUT, own).await?
         {

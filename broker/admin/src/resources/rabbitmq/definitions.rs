@@ -48,7 +48,8 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn export(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answer {
     let mut all = json!({ "rabbit_version": RABBITMQ_VERSION, "rabbitmq_version": RABBITMQ_VERSION, "product_name": "Geminga" });
-    let (is_single, mut hosts) = (req.has_param("vhost"), Hosts::extract(rest, req).await?.0);
+    let is_single = req.has_param("vhost");
+    let mut hosts = Hosts::extract(rest, req).await?.0;
     hosts.retain(|it| is_admin(rest, it.namespace().tenant()));
     let mut add = |section: &str, mut items: Vec<Value>, omitted: &[&str]| {
         for item in items.iter_mut().filter_map(Value::as_object_mut) {

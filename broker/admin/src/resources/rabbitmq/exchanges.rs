@@ -93,7 +93,8 @@ fn with_ends(req: &Request, mut binding: Value) -> RestResult<Value> {
 }
 
 async fn bindings(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
-    let (mut all, ends) = (Vec::new(), with_ends(req, json!({}))?);
+    let mut all = Vec::new();
+    let ends = with_ends(req, json!({}))?;
     for host in hosts {
         all.extend(amqp::Exchanges(host).bindings().await?);
     }

@@ -73,8 +73,9 @@ fn listeners(rest: &Rest) -> Vec<Value> {
 }
 
 async fn overview(rest: &Rest, _: &Request, Hosts(hosts): &Hosts) -> Answer {
-    let (mut queues, clients, mut exchanges) =
-        (queues::all(hosts).await?, Clients::of_cluster(rest).await?, 0);
+    let mut queues = queues::all(hosts).await?;
+    let clients = Clients::of_cluster(rest).await?;
+    let mut exchanges = 0;
     queues::add_counts(hosts, &mut queues).await;
     for host in hosts {
         exchanges += amqp::Exchanges(host).list().await?.len();
@@ -108,10 +109,8 @@ async fn cluster_name(rest: &Rest, _: &Request, _: &()) -> Answer {
 
 async fn nodes(rest: &Rest, req: &Request, _: &()) -> Answer {
     check_admin(rest, &rest.amqp.tenant(&rest.session)).await?;
-    let (mut members, sees_all) = (
-        rest.backend.0.cluster().live_members().await?,
-        rest.session.allows(Permission::SuperUser, &Resource::Cluster),
-    );
+    let mut members = rest.backend.0.cluster().live_members().await?;
+    let sees_all = rest.session.allows(Permission::SuperUser, &Resource::Cluster);
     members.retain(|it| sees_all || it.id == node(rest));
     let all = members.iter().map(|it| json!({ "name": it.id, "type": "disc", "running": true })).collect();
     if req.has_param("name") {

@@ -128,7 +128,8 @@ impl<'a> Listing<'a> {
         let (Ok(page @ 1..), Ok(size @ 1..=PAGE_SIZE_MAX)) = (page.parse::<usize>(), size) else {
             return Err(RestError::bad_request("page starts at 1, and page_size is 1 to 500"));
         };
-        let (count, pages) = (self.items.len(), self.items.len().div_ceil(size));
+        let count = self.items.len();
+        let pages = self.items.len().div_ceil(size);
         if page > pages.max(1) {
             return Err(RestError::bad_request("page_out_of_range"));
         }

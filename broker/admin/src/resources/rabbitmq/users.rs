@@ -51,8 +51,8 @@ async fn list(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answ
 async fn without_permissions(rest: &Rest, req: &Request, OwnTenant(tenant): &OwnTenant) -> Answer {
     let granted: Vec<_> =
         rest.namespaces.namespaces_of(tenant).iter().flat_map(|it| permissions::of(rest, it, None)).collect();
-    let (names, mut users) =
-        (BTreeSet::from_iter(granted.iter().map(|it| it["user"].as_str())), all(rest, tenant).await?);
+    let names = BTreeSet::from_iter(granted.iter().map(|it| it["user"].as_str()));
+    let mut users = all(rest, tenant).await?;
     users.retain(|it| !names.contains(&it["name"].as_str()));
     replies::list(rest, req, users).await
 }

@@ -43,7 +43,8 @@ pub(super) fn describe(rest: &Rest, host: &Management) -> Value {
 }
 
 async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
-    let (mut queues, mut all) = (queues::all(hosts).await?, Vec::new());
+    let mut queues = queues::all(hosts).await?;
+    let mut all = Vec::new();
     queues::add_counts(hosts, &mut queues).await;
     for host in hosts {
         let mut described = totals(queues.iter().filter(|it| it["vhost"] == host.name()));
@@ -114,7 +115,8 @@ async fn put(rest: &Rest, req: &Request, _: &()) -> RestResult<Stored> {
 
 async fn delete(rest: &Rest, req: &Request, _: &OwnTenant) -> RestResult {
     let host = &Management::extract(rest, req).await?;
-    let (namespace, of_queues) = (host.namespace(), amqp::Queues(host).topics().await?);
+    let namespace = host.namespace();
+    let of_queues = amqp::Queues(host).topics().await?;
     let mut others = rest.namespaces.topics(namespace, DomainMode::All).await?;
     others.retain(|it| !of_queues.contains(it));
     if let Some(topic) = others.iter().find(|it| it.local() != DELAYED_TOPIC) {

@@ -111,8 +111,9 @@ pub(super) async fn describe_version(
     version: &Version,
 ) -> RestResult<Value> {
     let mut body = describe(req, registry, version.id).await?;
-    (body["subject"], body["version"], body["id"]) =
-        (subject.into(), version.number.into(), version.id.into());
+    body["subject"] = subject.into();
+    body["version"] = version.number.into();
+    body["id"] = version.id.into();
     if version.deleted {
         body["deleted"] = true.into();
     }

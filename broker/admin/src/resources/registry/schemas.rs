@@ -54,7 +54,8 @@ async fn types(_: &Rest, _: &Request, _: &Registry) -> Answer {
 }
 
 async fn list(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
-    let (subjects, mut versions) = (registry.subjects.list(bodies::prefix(req)).await?, Vec::new());
+    let subjects = registry.subjects.list(bodies::prefix(req)).await?;
+    let mut versions = Vec::new();
     for (name, all) in subjects.iter().filter(|(name, _)| registry.may_read(rest, name)) {
         let mut visible = all.iter().filter(|it| !it.deleted || req.flag(DELETED)).map(|it| (name, it));
         if req.flag(LATEST_ONLY) { versions.extend(visible.next_back()) } else { versions.extend(visible) }

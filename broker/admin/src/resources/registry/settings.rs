@@ -20,7 +20,8 @@ const FORCE: Query = Query::flag("force", "Allow the mode IMPORT although versio
 pub(super) fn routes() -> Vec<Route> {
     let mut routes = Vec::new();
     for (suffix, owner) in [("", "the namespace"), ("/{subject}", "a subject")] {
-        let (config, mode) = (path(&format!("/config{suffix}")), path(&format!("/mode{suffix}")));
+        let config = path(&format!("/config{suffix}"));
+        let mode = path(&format!("/mode{suffix}"));
         routes.extend([
             Route::new(GET, &config, CLIENT, get_config)
                 .query(&[INHERITED])

@@ -16,9 +16,10 @@ const PERMANENT: Query = Query::flag("permanent", "Delete what has been soft del
 const VERBOSE: Query = Query::flag("verbose", "Also list the conflicts.");
 
 pub(super) fn routes() -> Vec<Route> {
-    let (one, versions) = (path("/subjects/{subject}"), path("/subjects/{subject}/versions"));
-    let (version, test) =
-        (format!("{versions}/{{version}}"), path("/compatibility/subjects/{subject}/versions"));
+    let one = path("/subjects/{subject}");
+    let versions = path("/subjects/{subject}/versions");
+    let version = format!("{versions}/{{version}}");
+    let test = path("/compatibility/subjects/{subject}/versions");
     vec![
         Route::new(GET, path("/subjects"), CLIENT, list)
             .query(&[DELETED, DELETED_ONLY, PREFIX])
@@ -81,7 +82,8 @@ async fn selected(
     registry: &Registry,
     with_deleted: bool,
 ) -> RestResult<(String, Version)> {
-    let (name, selector) = (registry.readable(rest, req)?, selector(req)?.unwrap_or(Selector::Latest));
+    let name = registry.readable(rest, req)?;
+    let selector = selector(req)?.unwrap_or(Selector::Latest);
     let version = registry.subjects.version(&name, selector, with_deleted).await?;
     Ok((name, version))
 }
@@ -131,7 +133,8 @@ async fn compatibility(rest: &Rest, req: &Request, registry: &Registry) -> Answe
 }
 
 async fn delete(_: &Rest, req: &Request, registry: &Registry) -> Answer {
-    let (name, only) = (subject(req)?, selector(req)?);
+    let name = subject(req)?;
+    let only = selector(req)?;
     let numbers = deletion::delete(&registry.subjects, &name, only, req.flag(PERMANENT)).await?;
     Ok(Json(if only.is_some() { json!(numbers.first()) } else { numbers.into() }))
 }

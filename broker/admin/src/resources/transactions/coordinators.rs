@@ -69,7 +69,8 @@ enum SelectedCoordinators {
 }
 
 async fn stats(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<SelectedCoordinators>> {
-    let (admin, mut all) = (rest.backend.0.transactions(), BTreeMap::new());
+    let admin = rest.backend.0.transactions();
+    let mut all = BTreeMap::new();
     if let Some(id) = req.query(COORDINATOR) {
         return Ok(Json(SelectedCoordinators::One(admin.coordinator_stats(number(id)?).await?.into())));
     }
@@ -109,8 +110,9 @@ async fn show(rest: &Rest, _: &Request, id: &TransactionId) -> RestResult<Json<T
 }
 
 async fn slow(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<JsonMap<TransactionMetadata>>> {
-    let (admin, age_ms, mut all) =
-        (rest.backend.0.transactions(), number(req.param("milliseconds"))?, Vec::new());
+    let admin = rest.backend.0.transactions();
+    let age_ms = number(req.param("milliseconds"))?;
+    let mut all = Vec::new();
     let coordinators = match req.query(COORDINATOR) {
         Some(id) => vec![number(id)?],
         None => (0..admin.coordinators().await?.into()).collect(),

@@ -97,7 +97,8 @@ fn resource(operation: &str, id: &str) -> Resource {
 /// Requests a drain. With `wait`, shows its progress until the bookie is empty.
 async fn drain(client: &Client, id: &str, wait: bool) -> Result<Value> {
     let mut status: Value = client.exchange(Method::PUT, &resource("drain", id), &()).await?;
-    let (mut progress, mut last_progress) = (Progress::polled(), (Instant::now(), 0));
+    let mut progress = Progress::polled();
+    let mut last_progress = (Instant::now(), 0);
     loop {
         let Ok(drain) = Drain::deserialize(&status["drain"]) else {
             let text =

@@ -119,7 +119,9 @@ impl Query {
         if let Some(offset) = self.offset {
             pages.from = format!("{}@{offset}", self.partition.map(|it| it.to_string()).unwrap_or_default());
         }
-        let (mut messages, mut scanned, mut progress) = (Vec::new(), 0, Progress::counting());
+        let mut messages = Vec::new();
+        let mut scanned = 0;
+        let mut progress = Progress::counting();
         let (has_more, timed_out) = loop {
             let page = pages.next(client, self.limit - messages.len() as u64).await?;
             messages.extend(page.messages);

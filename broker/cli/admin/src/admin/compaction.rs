@@ -41,7 +41,8 @@ const COLUMNS: &[Column] =
 
 impl Args {
     pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
-        let (topic, all) = (&self.name.topic, partitions(client, &self.name.topic).await?);
+        let topic = &self.name.topic;
+        let all = partitions(client, &self.name.topic).await?;
         if !self.status {
             client.call(Method::PUT, &self.name.resource().at("compaction")).await?;
         }
@@ -49,12 +50,14 @@ impl Args {
             let status = client.get(&Resource::topic(topic).at("compaction")).await?;
             Ok(Status { topic: Some(topic.clone()), ..status })
         };
-        let (mut states, mut progress) = (each(&all, &read).await?, Progress::polled());
+        let mut states = each(&all, &read).await?;
+        let mut progress = Progress::polled();
         let is = |state| move |it: &&Status| it.status == state;
         while let running @ 1.. = states.iter().filter(is(OperationState::Running)).count()
             && self.wait
         {
-            let (done, total) = ((all.len() - running) as u64, all.len() as u64);
+            let done = (all.len() - running) as u64;
+            let total = all.len() as u64;
             progress.update(
                 done,
                 (total > 1).then_some(total),

@@ -23,9 +23,12 @@ pub(super) async fn skip(
     count: u32,
     consent: Consent,
 ) -> Result<()> {
-    let (client, (_, name)) = (&session.client, target.names());
+    let client = &session.client;
+    let (_, name) = target.names();
     let all = target.find(client).await?;
-    let (mut left, mut counts, mut requests) = (u64::from(count), Vec::new(), Vec::new());
+    let mut left = u64::from(count);
+    let mut counts = Vec::new();
+    let mut requests = Vec::new();
     for partition in &all {
         let resource = Resource::subscription(partition, name);
         let counted = client.get::<Count>(&resource.at("messageCount").with("entries", left)).await;
@@ -60,7 +63,8 @@ pub(super) async fn expire(
     age: Duration,
     consent: Consent,
 ) -> Result<()> {
-    let (client, (topic, name)) = (&session.client, target.names());
+    let client = &session.client;
+    let (topic, name) = target.names();
     let all = partitions(client, topic).await?;
     let seconds = age.as_secs().saturating_add(u64::from(age.subsec_nanos() > 0));
     let before = now_ms().saturating_sub(seconds.saturating_mul(1000));
@@ -84,7 +88,8 @@ pub(super) async fn seek(
     to: Position,
     consent: Consent,
 ) -> Result<()> {
-    let (client, (topic, name)) = (&session.client, target.names());
+    let client = &session.client;
+    let (topic, name) = target.names();
     let mut all = partitions(client, topic).await?;
     if let Position::Id(id) = to {
         all = vec![partition_of(topic, &all, id)?];

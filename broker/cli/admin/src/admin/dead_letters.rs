@@ -110,10 +110,12 @@ impl Source {
 impl Redrive {
     async fn run(self, Session { client, out }: &Session) -> Result<()> {
         let Self { selection: Selection { key, filter }, id, dry_run, .. } = self;
-        let (resource, to) = (self.source.resource("redrive")?, self.to.map(|topic| topic.to_string()));
+        let resource = self.source.resource("redrive")?;
+        let to = self.to.map(|topic| topic.to_string());
         let mut request = RedriveRequest { filter, key, id, to, dry_run, ..RedriveRequest::default() };
-        let (mut total, mut progress, limit) =
-            (RedriveResult::default(), Progress::counting(), self.limit.unwrap_or(u64::MAX));
+        let mut total = RedriveResult::default();
+        let mut progress = Progress::counting();
+        let limit = self.limit.unwrap_or(u64::MAX);
         let mut done = 0;
         loop {
             request.limit = Some((limit - done).min(PAGE_MAX) as u32);

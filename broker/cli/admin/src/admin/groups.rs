@@ -126,7 +126,8 @@ fn local_name(topic: &Value) -> String {
 
 impl Reset {
     async fn run(self, session: &Session) -> Result<()> {
-        let (Group { namespace, group }, dry_run) = (&self.name, self.consent.dry_run);
+        let Group { namespace, group } = &self.name;
+        let dry_run = self.consent.dry_run;
         let to = self
             .to
             .or(self.offset.map(|it| json!({ "offset": it })))

@@ -117,7 +117,8 @@ const BINDINGS: &[Column] = &[
 
 /// All items of a collection, read page by page.
 pub(super) async fn all(client: &Client, collection: &Resource) -> Result<Value> {
-    let (mut all, mut from) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut from = String::new();
     loop {
         let resource = collection.clone().with("from", &from).with("limit", PAGE_ROWS + 1);
         let mut page = client.get::<Vec<Value>>(&resource).await?.into_iter();

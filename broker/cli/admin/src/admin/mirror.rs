@@ -157,8 +157,8 @@ impl Verb {
                 }
             }
             Self::Promote { namespace, topics, force } => {
-                let (resource, body) =
-                    (mirror(&namespace).at("promote"), json!({ "topics": topics, "force": force }));
+                let resource = mirror(&namespace).at("promote");
+                let body = json!({ "topics": topics, "force": force });
                 let names: Vec<String> = client.exchange(Method::POST, &resource, &body).await?;
                 out.show(&json!(names), || format!("Promoted {}.", plural(names.len() as u64, "topic")))
             }

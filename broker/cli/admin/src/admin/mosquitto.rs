@@ -115,10 +115,8 @@ mod tests {
 
     #[test]
     fn any_text_is_parsed_or_refused_with_its_line() {
-        let (rng, words) = (
-            &mut Rng::seeded(1),
-            ["user", "topic", "pattern", "read", "deny", "é", "#", "%c", " ", " ", "\n"],
-        );
+        let rng = &mut Rng::seeded(1);
+        let words = ["user", "topic", "pattern", "read", "deny", "é", "#", "%c", " ", " ", "\n"];
         for _ in 0..5000 {
             let text: String = (0..8).map(|_| words[rng.below(words.len() as u64) as usize]).collect();
             assert!(

@@ -132,7 +132,8 @@ impl Contents {
         Recursion { recursive, force }: Recursion,
         consent: Consent,
     ) -> Result<()> {
-        let (client, total) = (&session.client, self.topics.len() as u64);
+        let client = &session.client;
+        let total = self.topics.len() as u64;
         let namespaces = if is_tenant { &self.namespaces[..] } else { &[] };
         let mut action = format!("delete {}", owner.label);
         if total > 0 || !namespaces.is_empty() {

@@ -77,7 +77,8 @@ fn describe(progress: &OffloadProgress) -> String {
         _ => String::new(),
     };
     let OffloadProgress { ledgers, offloaded_ledgers, .. } = progress;
-    let (done, all) = (progress.offloaded_bytes as f64 / 1e6, progress.bytes as f64 / 1e6);
+    let done = progress.offloaded_bytes as f64 / 1e6;
+    let all = progress.bytes as f64 / 1e6;
     format!("{state}, {offloaded_ledgers} of {ledgers} ledgers offloaded, {done:.1} of {all:.1} MB{detail}")
 }
 
@@ -104,7 +105,8 @@ async fn status(client: &Client, topic: &TopicName) -> Result<OffloadProgress> {
 
 /// Waits until the offload ends, and shows its progress.
 async fn wait(client: &Client, topic: &TopicName) -> Result<OffloadProgress> {
-    let (mut bar, mut has_run) = (Progress::polled(), false);
+    let mut bar = Progress::polled();
+    let mut has_run = false;
     loop {
         let progress = status(client, topic).await?;
         let line = describe(&progress);

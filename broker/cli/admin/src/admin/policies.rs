@@ -81,7 +81,8 @@ impl<S: Scope> Verb<S> {
             }
             Self::Set { scope, name: policy, value } => {
                 let value = policy.parse(&value.join(" ")).map_err(|reason| {
-                    let (name, syntax) = (policy.name, policy.syntax());
+                    let name = policy.name;
+                    let syntax = policy.syntax();
                     coded(Code::BAD_REQUEST, format_args!("invalid {name}: {reason}. Pass {syntax}"))
                 })?;
                 let resource = resource(&scope, policy);

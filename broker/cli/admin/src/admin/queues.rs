@@ -146,7 +146,8 @@ impl Arguments {
 impl Declaration {
     /// Declares an exchange of this type, or else a queue.
     async fn run(self, Session { client, out }: &Session, kind: Option<String>) -> Result<()> {
-        let (Named { namespace, name }, arguments) = (self.named, self.arguments.to_json());
+        let Named { namespace, name } = self.named;
+        let arguments = self.arguments.to_json();
         let mut body =
             json!({ "durable": !self.transient, "autoDelete": self.auto_delete, "arguments": arguments });
         let (of, noun) = if kind.is_some() { (EXCHANGES, "exchange") } else { (QUEUES, "queue") };
@@ -160,8 +161,8 @@ impl BindingVerb {
     async fn run(self, Session { client, out }: &Session, to_exchange: bool) -> Result<()> {
         let (Self::Bind(binding) | Self::Unbind(binding)) = &self;
         let Binding { named: Named { namespace, name }, source, key, arguments } = binding;
-        let (bindings, key) =
-            (Resource::namespace(namespace).at("amqpBindings"), key.as_deref().unwrap_or_default());
+        let bindings = Resource::namespace(namespace).at("amqpBindings");
+        let key = key.as_deref().unwrap_or_default();
         if let Self::Bind(_) = self {
             let body = json!({
                 "source": source, "destination": name, "toExchange": to_exchange, "routingKey": key,
@@ -217,20 +218,25 @@ impl Redriven {
 
 impl Redrive {
     async fn run(self, Session { client, out }: &Session) -> Result<()> {
-        let (resource, mut total, mut progress) =
-            (of_queue(&self.named, "redrive"), Redriven::default(), Progress::counting());
+        let resource = of_queue(&self.named, "redrive");
+        let mut total = Redriven::default();
+        let mut progress = Progress::counting();
         // Fixed after the first request, so that messages which die again are not redriven in a loop.
-        let (mut limit, mut done) = (self.limit.unwrap_or(u64::MAX), 0);
+        let mut limit = self.limit.unwrap_or(u64::MAX);
+        let mut done = 0;
         loop {
             let body = json!({ "to": self.to, "limit": limit - done, "dryRun": self.dry_run });
             let step: Redriven = client.exchange(Method::POST, &resource, &body).await?;
-            let (moved, skipped) = (step.redriven.values().sum::<u64>(), step.skipped.values().sum::<u64>());
-            (limit, done) = (limit.min(done + moved + skipped + step.remaining), done + moved);
+            let moved = step.redriven.values().sum::<u64>();
+            let skipped = step.skipped.values().sum::<u64>();
+            limit = limit.min(done + moved + skipped + step.remaining);
+            done = done + moved;
             step.redriven
                 .into_iter()
                 .for_each(|(queue, count)| *total.redriven.entry(queue).or_default() += count);
             // Each request meets the messages again that the earlier ones have left.
-            (total.skipped, total.remaining) = (step.skipped, step.remaining);
+            total.skipped = step.skipped;
+            total.remaining = step.remaining;
             if self.dry_run || moved == 0 || done + skipped >= limit {
                 break;
             }

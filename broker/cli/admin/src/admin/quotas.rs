@@ -155,8 +155,8 @@ impl Verb {
 
 pub(super) async fn usage(Session { client, out }: &Session, tenant: &TenantName) -> Result<()> {
     let resource = Resource::tenant(tenant);
-    let (usage, quota): (Value, Value) =
-        (client.get(&resource.at("usage")).await?, client.get(&resource.at("quota")).await?);
+    let usage: Value = client.get(&resource.at("usage")).await?;
+    let quota: Value = client.get(&resource.at("quota")).await?;
     let limits = with_defaults(&quota, &usage);
     let row = |(it, field): (&Column, &str)| {
         let share = usage[field].as_f64().zip(limits[it.1].as_f64()).map(|(used, all)| 100.0 * used / all);

@@ -94,7 +94,8 @@ impl Verb {
             }
             Self::Upload(definition) => {
                 let stored = definition.post(session, "schema").await?;
-                let (version, topic) = (&stored["version"]["version"], &definition.name.topic);
+                let version = &stored["version"]["version"];
+                let topic = &definition.name.topic;
                 out.show(&stored["version"], || {
                     escape(&format!("The schema is version {version} of {topic}.")).into()
                 })

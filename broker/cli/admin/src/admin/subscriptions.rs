@@ -148,7 +148,8 @@ impl Verb {
                 cursor::skip(session, &name, count, consent).await
             }
             Self::Skip { name, count: None, consent, .. } => {
-                let (resource, loss) = (name.resource().at("skip_all"), backlog(session, &name).await?);
+                let resource = name.resource().at("skip_all");
+                let loss = backlog(session, &name).await?;
                 consent
                     .run(
                         session,
@@ -163,7 +164,8 @@ impl Verb {
             }
             Self::Seek { name, to, consent } => cursor::seek(session, &name, to, consent).await,
             Self::Delete { name, force, consent } => {
-                let (resource, loss) = (name.resource().with("force", force), backlog(session, &name).await?);
+                let resource = name.resource().with("force", force);
+                let loss = backlog(session, &name).await?;
                 let action = format!("delete {}", resource.label);
                 consent.run(session, &action, loss, client.call(Method::DELETE, &resource)).await
             }
@@ -183,7 +185,8 @@ async fn delayed(Session { client, out }: &Session, name: &Subscription, limit: 
             Resource::subscription(topic, &name.subscription).at("delayedMessages").with("limit", limit);
         unless(StatusCode::NOT_FOUND, client.get::<Value>(&resource).await)
     };
-    let (mut total, mut messages) = (0, Vec::new());
+    let mut total = 0;
+    let mut messages = Vec::new();
     for (topic, page) in
         all.iter().zip(each(&all, read).await?).filter_map(|(topic, page)| Some((topic, page?)))
     {

@@ -134,13 +134,14 @@ impl Verb {
             Self::Browse { name, query } => query.show(session, name.resource().at("messages")).await,
             Self::Delete { name: Topic { topic }, force, consent } => {
                 let all = partitions(client, &topic).await?;
-                let (action, loss) = (format!("delete topic {topic}"), Loss::stored(client, &all).await?);
+                let action = format!("delete topic {topic}");
+                let loss = Loss::stored(client, &all).await?;
                 consent.run(session, &action, loss, delete(client, &topic, &all, force)).await
             }
             Self::Truncate(Destructive { name, consent }) => {
                 let loss = Loss::stored(client, &partitions(client, &name.topic).await?).await?;
-                let (action, resource) =
-                    (format!("truncate topic {}", name.topic), name.resource().at("truncate"));
+                let action = format!("truncate topic {}", name.topic);
+                let resource = name.resource().at("truncate");
                 consent.run(session, &action, loss, client.call(Method::DELETE, &resource)).await
             }
             Self::Terminate(Destructive { name, consent }) => {

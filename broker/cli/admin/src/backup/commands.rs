@@ -93,7 +93,8 @@ impl Place {
         if let Some(path) = directory_of(&self.url).filter(|it| !Path::new(it).is_dir()) {
             return Err(coded(Code::NOT_FOUND, format_args!("there is no directory {path}")));
         }
-        let (endpoint, region) = (self.endpoint.unwrap_or_default(), self.region.unwrap_or_default());
+        let endpoint = self.endpoint.unwrap_or_default();
+        let region = self.region.unwrap_or_default();
         Repository::open(ObjectStore { url: self.url, endpoint, region, path_style: !self.virtual_hosted })
     }
 }
@@ -169,12 +170,14 @@ impl Verb {
                 let backup = Backup::start(client, &repository, scope.text(), refer_to_offloaded).await?;
                 let (id, it) = backup.closing_ledgers(close_ledgers).run(keep).await?;
                 out.show(&describe(&id, &it), || {
-                    let (all, copied) = (size(&it.bytes.into()), size(&it.copied_bytes.into()));
+                    let all = size(&it.bytes.into());
+                    let copied = size(&it.copied_bytes.into());
                     format!("Created backup {id}: {} with {all}; copied {copied}", plural(it.topics, "topic"))
                 })
             }
             Self::List(place) => {
-                let (repository, mut rows) = (place.open()?, Vec::new());
+                let repository = place.open()?;
+                let mut rows = Vec::new();
                 for id in repository.backups().await? {
                     rows.push(describe(&id, &repository.manifest(&id).await?));
                 }
@@ -183,7 +186,8 @@ impl Verb {
             Self::Verify { place, source } => {
                 let repository = place.open()?;
                 let id = repository.select(source.backup.as_ref()).await?.pop().unwrap_or_default();
-                let (manifest, _) = (repository.manifest(&id).await?, repository.settings().await?);
+                let manifest = repository.manifest(&id).await?;
+                repository.settings().await?;
                 let all: Vec<_> = (0..manifest.cluster.namespaces.len()).collect();
                 let entries = Verification::of(&source.entries(&repository, &manifest), &id, &all)
                     .await?

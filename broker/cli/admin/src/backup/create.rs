@@ -119,7 +119,8 @@ impl<'a> Backup<'a> {
         let wanted = Settings { id: rng.next_u64() >> 1, scope, refers_to_offloaded };
         let settings = repository.initialize(&wanted).await?;
         if (Settings { id: wanted.id, ..settings.clone() }) != wanted {
-            let (url, flags) = (&repository.url, flags(&settings));
+            let url = &repository.url;
+            let flags = flags(&settings);
             let text = format_args!(
                 "the backups in {url} were taken with {flags}. Do the same, or use another place"
             );
@@ -199,7 +200,8 @@ impl<'a> Backup<'a> {
     }
 
     async fn attempt(&self) -> Result<(String, Manifest)> {
-        let (began_ms, scope) = (now_ms(), &self.settings.scope);
+        let began_ms = now_ms();
+        let scope = &self.settings.scope;
         let cluster = super::retry::persist(|| cluster(self.client, scope)).await?;
         let names: Vec<_> =
             cluster.namespaces.iter().map(|it| NamespaceName::parse(it)).collect::<Result<_, _>>()?;
@@ -253,7 +255,8 @@ impl<'a> Backup<'a> {
     /// Returns the bytes that it has written.
     async fn copy_all(&self, images: &mut [NamespaceImage]) -> Result<u64> {
         let all = images.iter().flat_map(|it| &it.topics).flat_map(streams);
-        let (tally, mut written) = (Tally::new("Backed up", all.map(|it| it.1.bytes).sum()), 0);
+        let tally = Tally::new("Backed up", all.map(|it| it.1.bytes).sum());
+        let mut written = 0;
         let existing = Existing::in_place(self.repository).await?;
         for image in images {
             let namespace = NamespaceName::parse(&image.name)?;

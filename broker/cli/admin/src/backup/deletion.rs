@@ -43,7 +43,8 @@ pub(super) async fn delete(client: &Client, name: &NamespaceName) -> Result<()> 
 
 async fn delete_in_tenant(client: &Client, name: &NamespaceName) -> Result<()> {
     call::<()>(client, (Method::DELETE, &resource("restore", name, None)), &()).await?;
-    let (namespace, mut attempts) = (Resource::namespace(name), 1..ATTEMPTS);
+    let namespace = Resource::namespace(name);
+    let mut attempts = 1..ATTEMPTS;
     let policy = json!({ "allowAutoTopicCreation": false });
     client.write(Method::POST, &namespace.clone().at("autoTopicCreation"), &policy).await?;
     loop {
@@ -63,7 +64,8 @@ async fn delete_topics(client: &Client, name: &NamespaceName) -> Result<()> {
         call(client, (Method::GET, &resource("restore", name, None)), &()).await?;
     let parse =
         |names: Vec<String>| names.iter().map(|it| TopicName::parse(it)).collect::<Result<BTreeSet<_>, _>>();
-    let (partitioned, others) = (parse(partitioned)?, parse(others)?);
+    let partitioned = parse(partitioned)?;
+    let others = parse(others)?;
     // Partitions are deleted with their topic.
     let single = others.iter().filter(|it| !partitioned.contains(&it.base())).map(Resource::topic);
     let all = partitioned.iter().map(|it| Resource::topic(it).at("partitions")).chain(single);

@@ -88,8 +88,8 @@ impl<'a> Entries<'a> {
             let name = chunk_name(directory, number);
             self.repository.read::<Chunk>(&name).await.map(|(head, body)| (name, head, body))
         };
-        let (mut chunks, mut covered) =
-            (stream::iter(first..stream.end_chunk).map(read).buffered(READ_AHEAD), range.start);
+        let mut chunks = stream::iter(first..stream.end_chunk).map(read).buffered(READ_AHEAD);
+        let mut covered = range.start;
         while covered < range.end {
             let missing = || self.repository.damaged(&chunk_name(directory, stream.end_chunk), "missing");
             let (name, head, body) = chunks.try_next().await?.ok_or_else(missing)?;
@@ -115,7 +115,8 @@ impl<'a> Entries<'a> {
     ) -> Result<ControlFlow<()>> {
         let frames =
             frames::decode(body.bytes().clone()).map_err(|error| self.repository.unreadable(name, error))?;
-        let (count, mut entries) = (frames.len(), Vec::new());
+        let count = frames.len();
+        let mut entries = Vec::new();
         for frame in frames {
             match frame {
                 Frame::Entry(entry) => entries.extend(range.contains(&entry.position).then_some(entry)),
@@ -144,8 +145,9 @@ impl<'a> Entries<'a> {
         if self.offloaded.get().is_none() {
             _ = self.offloaded.set(open_store(address.clone())?);
         }
-        let (key, ledger, state) =
-            (&it.key, LedgerId(it.ledger), OffloadState::decode(&it.state).unwrap_or_default());
+        let key = &it.key;
+        let ledger = LedgerId(it.ledger);
+        let state = OffloadState::decode(&it.state).unwrap_or_default();
         let found = self.offloaded.get().zip(state.object());
         let (blobs, object) = found.ok_or_else(|| self.repository.damaged(key, "invalid reference"))?;
         let failed = |error: ObjectError| {
@@ -159,7 +161,9 @@ impl<'a> Entries<'a> {
             return Ok(ControlFlow::Continue(()));
         }
         let read = async |rows: &[geminga_offload::format::footer::Row]| {
-            let (start, base, mut entries) = (rows[0].offset, object.base(), Vec::new());
+            let start = rows[0].offset;
+            let base = object.base();
+            let mut entries = Vec::new();
             let range = base + start..base + rows[rows.len() - 1].range().end;
             let bytes =
                 persist(|| async { blobs.range(key, range.clone()).await.map_err(|it| failed(it.into())) })

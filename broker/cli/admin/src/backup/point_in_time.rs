@@ -105,7 +105,8 @@ impl PointInTime<'_> {
     /// Refuses a backup that began after the time and lacks messages of the previous one, because they may have been
     /// deleted after the time.
     pub(super) async fn check_earlier_backup(&self, is_in_scope: impl Fn(&str) -> bool) -> Result<()> {
-        let (repository, backup) = (self.entries.repository, self.backup);
+        let repository = self.entries.repository;
+        let backup = self.backup;
         let Some(earlier) = repository.backups().await?.into_iter().rfind(|it| it.as_str() < backup) else {
             return Ok(());
         };
@@ -140,7 +141,8 @@ impl PointInTime<'_> {
     /// Finds the earlier entries of the transactions that also wrote after the time. Fails if some cannot be hidden, unless
     /// `may_split`.
     pub(super) async fn open_transactions(&self, may_split: bool) -> Result<Hidden> {
-        let (later, mut hidden) = (self.later_writers().await?, Hidden::default());
+        let later = self.later_writers().await?;
+        let mut hidden = Hidden::default();
         if later.is_empty() {
             return Ok(hidden);
         }

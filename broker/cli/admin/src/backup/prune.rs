@@ -92,7 +92,8 @@ async fn views_of(repository: &Repository, backup: &str) -> Result<Vec<(String, 
 
 /// Returns the number of backups that it has deleted. The caller must have verified the newest one.
 pub(super) async fn run(client: &Client, repository: &Repository, keep: usize) -> Result<usize> {
-    let (settings, mut old) = (repository.settings().await?, repository.backups().await?);
+    let settings = repository.settings().await?;
+    let mut old = repository.backups().await?;
     let mut needed = Needed::of(repository, old.split_off(old.len().saturating_sub(keep))).await?;
     for id in &old {
         // A damaged backup must not keep itself from being deleted.

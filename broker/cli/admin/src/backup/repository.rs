@@ -48,10 +48,8 @@ pub(super) fn open_store(
 ) -> Result<Arc<dyn BlobStore>> {
     let url =
         if url.contains("://") { url } else { format!("file://{}", std::path::absolute(&url)?.display()) };
-    let (config, clock) = (
-        geminga_offload::Config { url, endpoint, region, path_style, ..Default::default() },
-        SystemClock::shared(),
-    );
+    let config = geminga_offload::Config { url, endpoint, region, path_style, ..Default::default() };
+    let clock = SystemClock::shared();
     let opened = store::open(&config, clock.clone(), &Meters::new(clock), LowPriorityPool::inline());
     opened.map_err(|error| coded(Code::CONFIG_INVALID, error))
 }

@@ -213,7 +213,8 @@ impl Args {
     }
 
     async fn choose(&self, repository: &Repository) -> Result<(String, Manifest)> {
-        let (mut ids, mut chosen) = (repository.select(self.source.backup.as_ref()).await?, None);
+        let mut ids = repository.select(self.source.backup.as_ref()).await?;
+        let mut chosen = None;
         while let Some(id) = ids.pop() {
             let manifest = repository.manifest(&id).await?;
             let is_late_enough = self.until.is_some_and(|until_ms| manifest.began_ms >= until_ms);
@@ -246,8 +247,8 @@ impl Args {
         manifest: &Manifest,
         scopes: (&str, &str),
     ) -> Result<Vec<Target>> {
-        let (until, mut targets) =
-            (self.until.map(|ms| format!(" until {ms}")).unwrap_or_default(), Vec::new());
+        let until = self.until.map(|ms| format!(" until {ms}")).unwrap_or_default();
+        let mut targets = Vec::new();
         for (nth, old) in manifest.cluster.namespaces.iter().enumerate() {
             let Some(name) = renamed(old, scopes) else { continue };
             let name = NamespaceName::parse(&name).map_err(|error| coded(Code::INVALID_NAME, error))?;
@@ -323,7 +324,8 @@ impl Args {
 
     /// A single namespace needs only its tenant.
     fn cluster(&self, manifest: &Manifest, (old, new): (&str, &str)) -> RestoreCluster {
-        let (only_creates_tenants, mut records) = (old.contains('/'), manifest.cluster.records.clone());
+        let only_creates_tenants = old.contains('/');
+        let mut records = manifest.cluster.records.clone();
         let tenants = (old.split('/').next().unwrap_or_default(), new.split('/').next().unwrap_or_default());
         records.retain_mut(|it| match it.kind() {
             RecordKind::TenantQuota | RecordKind::User if only_creates_tenants => false,

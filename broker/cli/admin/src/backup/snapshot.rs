@@ -41,7 +41,8 @@ pub(super) async fn take(
     };
     let mut images: Vec<_> = names.iter().zip(catalogs(client, names, true).await?).map(image).collect();
     for (((nth, _), positions), ends) in bundles.iter().zip(positions).zip(ends) {
-        let (image, mut earlier) = (&mut images[*nth], HashMap::new());
+        let image = &mut images[*nth];
+        let mut earlier = HashMap::new();
         earlier.extend(positions.topics.into_iter().map(|it| (it.id, it.entries)));
         image.epoch = image.epoch.max(positions.epoch);
         image.shards.extend(positions.shards);

@@ -30,7 +30,8 @@ pub(super) struct Share<'a> {
 
 impl Share<'_> {
     pub(super) fn add(&self, bytes: u64) {
-        let (bytes, Tally { verb, total, done, progress }) = (bytes.min(self.left.get()), self.tally);
+        let bytes = bytes.min(self.left.get());
+        let Tally { verb, total, done, progress } = self.tally;
         self.left.set(self.left.get() - bytes);
         done.set(done.get() + bytes);
         let line = format!("{verb} {} of {}", size(&done.get().into()), size(&(*total).into()));

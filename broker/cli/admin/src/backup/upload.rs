@@ -40,10 +40,8 @@ pub(super) struct Upload<'a> {
 
 impl Upload<'_> {
     pub(super) async fn run(&self, resource: &Resource, topic: &TopicImage) -> Result<()> {
-        let (log, share) = (
-            &topic.log,
-            self.tally.share(topic.log.bytes + topic.view.as_ref().map_or(0, |it| it.stream.bytes)),
-        );
+        let log = &topic.log;
+        let share = self.tally.share(topic.log.bytes + topic.view.as_ref().map_or(0, |it| it.stream.bytes));
         let outline = TopicImage { cursors: Vec::new(), transactions: Vec::new(), ..topic.clone() };
         let status = async || {
             let imported = exchange::<Imported>(self.client, (Method::PUT, resource), &outline).await?.0;

@@ -59,7 +59,8 @@ fn is_system(name: &str) -> bool {
 
 impl Args {
     pub(crate) async fn run(self, Session { client: target, out }: &Session) -> Result<ExitCode> {
-        let (token_file, tls_ca_file) = (self.from_token_file.clone(), self.from_tls_ca_file.clone());
+        let token_file = self.from_token_file.clone();
+        let tls_ca_file = self.from_tls_ca_file.clone();
         let source = Client::of_source(
             &self.from,
             &Credentials { token_file, tls_ca_file, ..Credentials::default() },
@@ -108,7 +109,8 @@ impl Args {
 }
 
 async fn copy(job: &mut Job<'_>, selection: &Selection) -> Result<()> {
-    let (mut progress, mut done) = (Progress::counting(), 0);
+    let mut progress = Progress::counting();
+    let mut done = 0;
     let total = selection.values().map(|names| names.len() as u64).sum();
     for (tenant, names) in selection {
         job.part(tenant, async |job| namespaces::copy_tenant(job, &TenantName::parse(tenant)?).await).await?;

@@ -26,7 +26,8 @@ fn entries(map: &Value) -> impl Iterator<Item = (&String, &Value)> {
 /// An existing tenant keeps its clusters and administrators, and gains the source's administrators.
 pub(super) async fn copy_tenant(job: &mut Job<'_>, name: &TenantName) -> Result<()> {
     let resource = Resource::tenant(name);
-    let (wanted, existing): (Value, _) = (job.source.get(&resource).await?, job.existing(&resource).await?);
+    let wanted: Value = job.source.get(&resource).await?;
+    let existing = job.existing(&resource).await?;
     let (method, clusters) = match &existing {
         Value::Null => (Method::PUT, job.target.get(&Resource::cluster("clusters")).await?),
         existing => (Method::POST, existing["allowedClusters"].clone()),
@@ -41,7 +42,8 @@ pub(super) async fn copy_tenant(job: &mut Job<'_>, name: &TenantName) -> Result<
 /// before the policies apply.
 pub(super) async fn copy(job: &mut Job<'_>, name: &NamespaceName) -> Result<()> {
     let resource = Resource::namespace(name);
-    let (wanted, existing): (Value, _) = (job.source.get(&resource).await?, job.existing(&resource).await?);
+    let wanted: Value = job.source.get(&resource).await?;
+    let existing = job.existing(&resource).await?;
     let bundles = wanted["bundles"]["numBundles"].as_u64().unwrap_or(0).min(BUNDLES_MAX);
     let record = json!({ "bundles": { "numBundles": bundles } });
     if !job.write("namespace", "", !existing.is_null(), (Method::PUT, &resource, &record)).await? {
@@ -50,7 +52,8 @@ pub(super) async fn copy(job: &mut Job<'_>, name: &NamespaceName) -> Result<()> 
     let topics = topics::copy_all(job, name).await?;
     policies::copy(job, &Namespace { namespace: name.clone() }).await?;
 
-    let (wanted, existing) = (&wanted["auth_policies"], &existing["auth_policies"]);
+    let wanted = &wanted["auth_policies"];
+    let existing = &existing["auth_policies"];
     for (subscription, roles) in entries(&wanted["subscription_auth_roles"]) {
         let is_same = set(roles).is_subset(&set(&existing["subscription_auth_roles"][subscription]));
         let path = resource.at("permissions/subscription").named(subscription);
@@ -74,13 +77,15 @@ pub(super) async fn copy(job: &mut Job<'_>, name: &NamespaceName) -> Result<()> 
 
 async fn copy_grants(job: &mut Job<'_>, resource: &Resource, wanted: &Value, existing: &Value) -> Result<()> {
     for (role, actions) in entries(wanted) {
-        let (item, path) = (format!("grant to {role}"), resource.at("permissions").named(role));
+        let item = format!("grant to {role}");
+        let path = resource.at("permissions").named(role);
         if let Err(error) = path.target() {
             job.record(Outcome::Fail, &item, error);
             continue;
         }
         // Pulsar stores an unknown action as null, which `set` drops.
-        let (is_same, actions) = (set(actions) == set(&existing[role]), json!(set(actions)));
+        let is_same = set(actions) == set(&existing[role]);
+        let actions = json!(set(actions));
         job.write(&item, text(&actions), is_same, (Method::POST, &path, &actions)).await?;
     }
     Ok(())

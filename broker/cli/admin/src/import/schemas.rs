@@ -23,7 +23,8 @@ pub(super) async fn copy(job: &mut Job<'_>, topic: &TopicName) -> Result<()> {
     // A version is appended only if every version of the target is an earlier one of the source.
     let mut unmatched: BTreeSet<_> = existing.iter().filter_map(|it| it["version"].as_u64()).collect();
     for version in versions {
-        let (item, kind) = (format!("schema version {}", version["version"]), text(&version["type"]));
+        let item = format!("schema version {}", version["version"]);
+        let kind = text(&version["type"]);
         let schema = json!({ "type": kind, "schema": version["data"], "properties": version["properties"] });
         let found: Value = match existing {
             [] => Value::Null,

@@ -77,7 +77,8 @@ async fn create(job: &mut Job<'_>, topic: &TopicName) -> Result<bool> {
     // Every name counts as a non-persistent topic without partitions.
     let existing =
         job.existing(&counted).await?["partitions"].as_u64().filter(|it| *it > 0 || topic.is_persistent());
-    let (detail, count) = (plural(wanted, "partition"), json!(wanted));
+    let detail = plural(wanted, "partition");
+    let count = json!(wanted);
     match existing {
         None | Some(0) if wanted == 0 => {
             job.write("topic", "", existing.is_some(), (Method::PUT, &resource, &json!({}))).await
@@ -118,7 +119,8 @@ async fn list_termination(job: &mut Job<'_>, topic: &Resource) -> Result<()> {
 /// Also lists the subscriptions that the target lacks.
 async fn copy_subscription_rates(job: &mut Job<'_>, topic: &Resource) -> Result<()> {
     let list = topic.at("subscriptions");
-    let (names, existing) = (policies::of_source(job, &list).await?, job.existing(&list).await?);
+    let names = policies::of_source(job, &list).await?;
+    let existing = job.existing(&list).await?;
     for name in items(&names).iter().filter(|name| *name != "__compaction") {
         let item = format!("subscription {}", text(name));
         if !items(&existing).contains(name) {

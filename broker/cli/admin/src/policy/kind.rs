@@ -55,7 +55,8 @@ impl Kind {
                 .map(|size| size.bytes().div_ceil(unit).into())
                 .map_err(|error| error.to_string()),
             Self::Time(unit) => {
-                let (nanos, step) = (parse_duration(text)?.as_nanos(), Duration::from_millis(unit));
+                let nanos = parse_duration(text)?.as_nanos();
+                let step = Duration::from_millis(unit);
                 let count =
                     u64::try_from(nanos / step.as_nanos()).ok().filter(|_| nanos % step.as_nanos() == 0);
                 count
@@ -123,7 +124,7 @@ impl Kind {
 fn format_size(bytes: u64) -> String {
     let units = [("TB", 12), ("GB", 9), ("MB", 6), ("kB", 3)].map(|(unit, zeros)| (unit, 10_u64.pow(zeros)));
     let decimal = units.into_iter().find(|(_, factor)| bytes > 0 && bytes.is_multiple_of(*factor));
-    let (binary, decimal) =
-        (ByteSize(bytes).to_string(), decimal.map(|(unit, it)| format!("{}{unit}", bytes / it)));
+    let binary = ByteSize(bytes).to_string();
+    let decimal = decimal.map(|(unit, it)| format!("{}{unit}", bytes / it));
     decimal.filter(|decimal| decimal.len() + 1 < binary.len()).unwrap_or(binary)
 }

@@ -26,7 +26,8 @@ impl OptionalPorts {
 }
 
 fn help(protocol: Protocol) -> String {
-    let (serves, [first, ..]) = (protocol.spec().serves, Protocol::ALL);
+    let serves = protocol.spec().serves;
+    let [first, ..] = Protocol::ALL;
     if protocol != first {
         return format!("Serve {serves} on this port, like `{}`. Default: off", first.port_flag(false));
     }

@@ -145,7 +145,8 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
     };
     Ok(match process.kind {
         Kind::Etcd => {
-            let (clients, peers) = (url(process.port), url(process.second_port));
+            let clients = url(process.port);
+            let peers = url(process.second_port);
             let mut command = Command::new(find_etcd(cluster.etcd.as_deref())?);
             command.args(["--name", "etcd", "--log-level", "warn", "--data-dir"]).arg(data);
             command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);

@@ -27,7 +27,8 @@ pub(super) fn scale(args: &ScaleArgs) -> Result<()> {
     // Read the state again: another command may have changed it before the lock was taken.
     let (dir, mut cluster) = existing(&dir)?;
     let count = |given: Option<u16>, kind| given.map_or(cluster.count(kind), usize::from);
-    let (bookies, brokers) = (count(args.bookies, Kind::Bookie), count(args.brokers, Kind::Broker));
+    let bookies = count(args.bookies, Kind::Bookie);
+    let brokers = count(args.brokers, Kind::Broker);
     check(&dir, &cluster, bookies)?;
     add(&dir, &mut cluster, Kind::Bookie, bookies, &mut poller)?;
     add(&dir, &mut cluster, Kind::Broker, brokers, &mut poller)?;
@@ -104,10 +105,11 @@ fn retire_bookie(
 }
 
 async fn deregister(dir: &Path, name: &str) -> Result<Removed> {
-    let (tasks, id) =
-        (TaskGroup::new(), BookieId::new(name).context("cluster.json names an invalid bookie")?);
+    let tasks = TaskGroup::new();
+    let id = BookieId::new(name).context("cluster.json names an invalid bookie")?;
     let storage = crate::storage::of_cluster(Some(&dir.join("admin.toml")), &tasks).await?;
-    let (keys, until) = (Keys::new(process::CLUSTER), tokio::time::Instant::now() + LEASE_TIMEOUT);
+    let keys = Keys::new(process::CLUSTER);
+    let until = tokio::time::Instant::now() + LEASE_TIMEOUT;
     let removed = loop {
         match decommission::remove(&*storage.metadata, &keys, &id, false).await {
             Ok(Removed::Alive) if tokio::time::Instant::now() < until => {

@@ -65,7 +65,8 @@ impl Security {
 
     /// Adds TLS and authentication to the command that starts `process`.
     pub(super) fn apply(&self, process: &Process, command: &mut Command) {
-        let (ca, own) = (self.files.ca_file(&CLUSTER_CA), self.files.node_file(&process.name));
+        let ca = self.files.ca_file(&CLUSTER_CA);
+        let own = self.files.node_file(&process.name);
         let role = match process.kind {
             Kind::Etcd => {
                 for flag in ["--", "--peer-"] {

@@ -122,7 +122,8 @@ impl Cluster {
             processes.push(process(Kind::Bookie.name(n), Kind::Bookie, port, 0));
         }
         let or = |port, any| if port == 0 { any } else { port };
-        let (pulsar, http) = (or(pulsar_port, any_pulsar), or(http_port, any_http));
+        let pulsar = or(pulsar_port, any_pulsar);
+        let http = or(http_port, any_http);
         processes.push(process("broker".into(), Kind::Broker, pulsar, http));
         Ok(Self { version: VERSION, processes, config: None, etcd: None, secure: false, copies: None })
     }
@@ -215,7 +216,8 @@ impl Cluster {
         let mut added = Vec::new();
         for number in self.count(kind)..count {
             self.copies = Some(self.copies());
-            let (name, port) = (kind.name(number), self.unused_port()?);
+            let name = kind.name(number);
+            let port = self.unused_port()?;
             let at = self
                 .processes
                 .iter()

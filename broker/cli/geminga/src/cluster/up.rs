@@ -22,7 +22,8 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
         Some(cluster) => cluster,
         None => {
             let (pulsar, http) = if args.secure { (6651, 8443) } else { (6650, 8080) };
-            let (pulsar, http) = (args.pulsar_port.unwrap_or(pulsar), args.http_port.unwrap_or(http));
+            let pulsar = args.pulsar_port.unwrap_or(pulsar);
+            let http = args.http_port.unwrap_or(http);
             let mut cluster = Cluster::new(&dir, args.bookies.unwrap_or(3), pulsar, http)?;
             cluster.grow(Kind::Broker, args.brokers.unwrap_or(1).into())?;
             cluster.store(&dir)?;
@@ -31,7 +32,8 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
     };
     let wanted = cluster.wanted(&args.names)?;
     apply_flags(&mut cluster, &dir, args, &mut poller)?;
-    let (mut failed, mut serves) = (Vec::new(), None);
+    let mut failed = Vec::new();
+    let mut serves = None;
     for kind in [Kind::Etcd, Kind::Bookie, Kind::Broker] {
         let of_kind: Vec<usize> =
             wanted.iter().copied().filter(|n| cluster.processes[*n].kind == kind).collect();
@@ -46,7 +48,8 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
     }
     poller.interrupted()?;
     if let Some(broker) = serves.map(|n| &cluster.processes[n]) {
-        let (pulsar, http) = (cluster.pulsar_url(broker), cluster.http_url(broker.second_port));
+        let pulsar = cluster.pulsar_url(broker);
+        let http = cluster.http_url(broker.second_port);
         let doing = if failed.is_empty() { "ready" } else { "runs" };
         let others = cluster.optional_urls(broker);
         // Scripts may take the last line for the ready line.

@@ -101,7 +101,8 @@ impl OptionalPorts<'_> {
             }),
             Err(_) => Ok(None),
         };
-        let (plain, tls) = (bind(self.plain, false).await?, bind(self.tls, true).await?);
+        let plain = bind(self.plain, false).await?;
+        let tls = bind(self.tls, true).await?;
         let namespace = NamespaceName::parse(self.namespace)?;
         let mut ports = ProtocolPorts::new(self.protocol, plain, tls, advertised_host, namespace)?;
         if let Some((host, port)) = self.address().map_err(anyhow::Error::msg)? {

@@ -147,7 +147,8 @@ struct ProtocolSettings {
 
 impl Default for ProtocolSettings {
     fn default() -> Self {
-        let (mut ports, mut namespaces) = (BTreeMap::new(), BTreeMap::new());
+        let mut ports = BTreeMap::new();
+        let mut namespaces = BTreeMap::new();
         for key in &*KEYS {
             if key.kind == KeyKind::Namespace {
                 namespaces.insert(&*key.name, DEFAULT_NAMESPACE.to_owned());

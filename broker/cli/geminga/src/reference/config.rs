@@ -118,11 +118,13 @@ fn add_sections(
     defaults: toml::Table,
     schema: &serde_json::Value,
 ) -> Result<()> {
-    let (index, parent) = (sections.len(), section.path.clone());
+    let index = sections.len();
+    let parent = section.path.clone();
     sections.push(section);
     // Sort here, because the order of a `toml::Table` depends on a cargo feature.
     for (name, default) in BTreeMap::from_iter(defaults) {
-        let (path, field) = (format!("{parent}.{name}"), &schema["properties"][&name]);
+        let path = format!("{parent}.{name}");
+        let field = &schema["properties"][&name];
         let description = field["description"].as_str();
         let description = description.with_context(|| format!("{path} has no doc comment"))?.to_owned();
         let kind = match default {
@@ -154,7 +156,8 @@ pub(super) fn defaults(roles: &[Role]) -> Result<String> {
 /// Wraps `text` as a TOML comment, and keeps its paragraphs.
 fn comment(text: &str) -> String {
     let wrap = |paragraph: &str| {
-        let (mut done, mut line) = (String::new(), "#".to_owned());
+        let mut done = String::new();
+        let mut line = "#".to_owned();
         for word in paragraph.split_whitespace() {
             if line != "#" && line.len() + 1 + word.len() > COMMENT_WIDTH {
                 done += &format!("{line}\n");

@@ -42,7 +42,8 @@ pub(crate) struct Args {
 pub(crate) fn main(args: &Args) -> Result<()> {
     process::start_log("info", args.log_format.unwrap_or_default())?;
     process::runtime(1)?.block_on(async {
-        let (mut signals, api) = (process::StopSignals::listen()?, Api::of_this_pod()?);
+        let mut signals = process::StopSignals::listen()?;
+        let api = Api::of_this_pod()?;
         tokio::select! {
             () = run(&api, args) => Ok(()),
             () = signals.received() => Ok(()),
@@ -74,7 +75,8 @@ async fn run(api: &Api, args: &Args) {
 /// Takes the next step for one StatefulSet. All state is in Kubernetes, so the command can restart at any time.
 async fn advance(api: &Api, name: &str) -> Result<Step> {
     let set = api.get(&api.stateful_set(name)).await?;
-    let (spec, status) = (&set["spec"], &set["status"]);
+    let spec = &set["spec"];
+    let status = &set["status"];
     if set.is_null() || status["observedGeneration"] != set["metadata"]["generation"] {
         return Ok(Step::WaitForController);
     }
@@ -86,7 +88,8 @@ async fn advance(api: &Api, name: &str) -> Result<Step> {
         api.change(Method::PATCH, &format!("{}/status", api.stateful_set(name)), &patch).await?;
         return Ok(Step::WaitForController);
     }
-    let (now_ms, mut pods) = (SystemClock::shared().wall_ms(), Vec::new());
+    let now_ms = SystemClock::shared().wall_ms();
+    let mut pods = Vec::new();
     for ordinal in 0..spec["replicas"].as_u64().unwrap_or(0) {
         let name = format!("{name}-{ordinal}");
         let pod = api.get(&api.pod(&name)).await?;

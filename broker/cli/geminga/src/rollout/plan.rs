@@ -29,8 +29,8 @@ pub(super) struct Pod {
 impl Pod {
     /// `pod` and `set` are objects of the Kubernetes API. `pod` is null if it does not exist.
     pub(super) fn parse(name: String, pod: &Value, set: &Value, now_ms: u64) -> Self {
-        let (metadata, list) =
-            (&pod["metadata"], |key: &str| pod["status"][key].as_array().into_iter().flatten());
+        let metadata = &pod["metadata"];
+        let list = |key: &str| pod["status"][key].as_array().into_iter().flatten();
         let min_ready = Duration::from_secs(set["spec"]["minReadySeconds"].as_u64().unwrap_or(0));
         let age = |condition: &Value| {
             let since = humantime::parse_rfc3339(condition["lastTransitionTime"].as_str()?).ok()?;
@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_running_pod_is_replaced_only_while_all_others_are_available() {
-        let (old, new) = (|state| (true, state), |state| (false, state));
+        let old = |state| (true, state);
+        let new = |state| (false, state);
         for (states, expected) in [
             ([old(Available); 3], "replacing 2"),
             ([old(Running), old(Available), old(Available)], "replacing 0"),

@@ -19,10 +19,12 @@ impl Defaults {
         tls: &mut tls::Settings,
         auth: &mut geminga_broker::auth::Config,
     ) -> Self {
-        let (files, mut instructions) = (SecurityDir::within(data_dir), Instructions::default());
+        let files = SecurityDir::within(data_dir);
+        let mut instructions = Instructions::default();
         let are_empty = |paths: [&Path; 2]| paths.iter().all(|path| path.as_os_str().is_empty());
         if are_empty([&tls.cert_file, &tls.key_file]) {
-            (tls.cert_file, tls.key_file) = (files.server_file(), files.server_file());
+            tls.cert_file = files.server_file();
+            tls.key_file = files.server_file();
             instructions.ca_file = Some(files.ca_file(&CLIENT_CA));
         }
         if are_empty([&auth.token_secret_key_file, &auth.token_public_key_file]) {

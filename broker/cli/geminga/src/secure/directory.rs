@@ -100,7 +100,8 @@ impl SecurityDir {
 
     /// Ensures that there is a secret key, and a token for [`ADMIN_ROLE`] that it has signed.
     pub(crate) fn ensure_token(&self) -> Result<()> {
-        let (key_file, token_file) = (self.token_key_file(), self.token_file());
+        let key_file = self.token_key_file();
+        let token_file = self.token_file();
         if !exists(&key_file)? {
             self.remove_starting_with("admin.token")?;
             self.write(&key_file, &keys::generate_secret(Algorithm::HS256)?)?;

@@ -68,7 +68,8 @@ mod tests {
     #[test]
     fn the_generated_token_is_offered_only_if_its_role_is_a_super_user() {
         let text = |role: &str| {
-            let (token_file, super_users) = (Some("d/admin.token".into()), vec![role.to_owned()]);
+            let token_file = Some("d/admin.token".into());
+            let super_users = vec![role.to_owned()];
             Instructions { ca_file: None, token_file, super_users }.text("P", "H")
         };
         assert!(text("admin").contains("--token-file d/admin.token"));

@@ -40,7 +40,8 @@ fn describe(token: &[u8], now: u64) -> Option<String> {
     let decode = |part: &[u8]| {
         serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok().filter(Value::is_object)
     };
-    let (header, claims) = (decode(header)?, decode(claims)?);
+    let header = decode(header)?;
+    let claims = decode(claims)?;
     let mut lines = vec![format!("header: {header}"), format!("claims: {claims}")];
     for (claim, label) in [("iat", "issued"), ("nbf", "not before"), ("exp", "expires")] {
         match claims.get(claim) {

@@ -98,7 +98,9 @@ impl Connection {
             message_max: AtomicUsize::new(MESSAGE_MAX_DEFAULT),
         });
         tasks.spawn("perf-reader", OnFailure::StopProcess, {
-            let (connection, failure, address) = (connection.clone(), failure.clone(), address.to_owned());
+            let connection = connection.clone();
+            let failure = failure.clone();
+            let address = address.to_owned();
             async move {
                 let why = connection.read_frames(reader).await.err();
                 let why = why.unwrap_or_else(|| anyhow!("closed by the broker"));
@@ -106,7 +108,8 @@ impl Connection {
             }
         });
         tasks.spawn("perf-writer", OnFailure::StopProcess, {
-            let (connection, address) = (connection.clone(), address.to_owned());
+            let connection = connection.clone();
+            let address = address.to_owned();
             async move {
                 if let Err(why) = connection.write_frames(writer).await {
                     connection.close(&failure, format!("connection to {address}: {why:#}"));

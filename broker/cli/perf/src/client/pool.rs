@@ -67,7 +67,8 @@ impl Pool {
         if let Some(connection) = self.open.get(&key) {
             return Ok(connection.clone());
         }
-        let (dialer, failure) = (self.dialer.clone(), self.failure.clone());
+        let dialer = self.dialer.clone();
+        let failure = self.failure.clone();
         let opened = Connection::open(dialer, &key.0, key.1.as_deref(), &self.tasks, failure).await?;
         self.open.insert(key, opened.clone());
         Ok(opened)

@@ -288,7 +288,8 @@ impl Producer {
             return Ok(());
         }
         let body = self.batch.split();
-        let (count, bytes) = (self.batch_count, self.batch_payload_bytes);
+        let count = self.batch_count;
+        let bytes = self.batch_payload_bytes;
         self.batch_count = 0;
         self.batch_payload_bytes = 0;
         self.metadata.num_messages_in_batch = Some(i32::try_from(count).context("the batch is too large")?);

@@ -43,7 +43,8 @@ pub async fn fsck(
         identity(meta, cluster, store).await?;
         listings.push(bucket(&*store.blobs, cluster).await?);
     }
-    let (lists, mut report) = (Lists::new(meta, cluster, stores), Report::default());
+    let lists = Lists::new(meta, cluster, stores);
+    let mut report = Report::default();
     let mut names = references(&lists, &mut report).await?;
     names.keys().try_for_each(|name| blobs_of(stores, *name).map(drop))?;
     for (store, mut listing) in stores.iter().zip(listings) {
@@ -90,7 +91,8 @@ async fn compare(
             Reference::UnderWay => report.under_way += 1,
             Reference::ToBeRemoved => report.to_be_removed += 1,
             Reference::Object(ledgers) => {
-                let (listed, before) = (objects.get(key).copied(), report.findings.len());
+                let listed = objects.get(key).copied();
+                let before = report.findings.len();
                 for held in ledgers {
                     let looked = object(blobs, key, held, listed, read_back).await?;
                     report.findings.extend(looked.finding(key, held));
@@ -127,7 +129,8 @@ pub(crate) type Bucket = (BTreeMap<String, u64>, Vec<(String, UploadId)>);
 pub(crate) async fn bucket(blobs: &dyn BlobStore, cluster: &str) -> Result<Bucket, BlobError> {
     let below = key::cluster_prefix(cluster);
     let uploads = blobs.uploads(&format!("{below}/")).await?;
-    let (mut objects, mut after) = (BTreeMap::new(), None::<String>);
+    let mut objects = BTreeMap::new();
+    let mut after = None::<String>;
     loop {
         let page = blobs.list(&below, after.as_deref(), PAGE).await?;
         let Some(last) = page.last() else {
@@ -148,7 +151,8 @@ enum Verdict {
 
 impl Verdict {
     fn finding(self, key: &str, held: &StoredLedger) -> Option<Finding> {
-        let (key, owner) = (held.object.store.label(key), held.owner.clone());
+        let key = held.object.store.label(key);
+        let owner = held.owner.clone();
         let is_copy = held.closed.is_none() && ![key::ARCHIVE_NODE, key::RESTORED].contains(&owner.ledger);
         match self {
             Verdict::Good => None,

@@ -39,7 +39,8 @@ pub(super) type ByStore = BTreeMap<StoreName, References>;
 /// Collects all object keys that the metadata refers to. Topics are read before the records of pending
 /// deletions, so that an object whose deletion is scheduled in between is seen at least once.
 pub(super) async fn references(lists: &Lists<'_>, report: &mut Report) -> Result<ByStore, FsckError> {
-    let (&Lists { meta, cluster, ref keys, .. }, mut names) = (lists, ByStore::new());
+    let &Lists { meta, cluster, ref keys, .. } = lists;
+    let mut names = ByStore::new();
     for prefix in [keys.all_topics_prefix(), keys.archive_garbage_prefix()] {
         for stored in list_all(meta, &prefix).await? {
             let record = stored.key.clone();
@@ -82,8 +83,8 @@ pub(super) async fn references(lists: &Lists<'_>, report: &mut Report) -> Result
 
 /// Adds the objects of a topic record or of a trimmed range. A failure counts only if that record is still current.
 async fn of_record(lists: &Lists<'_>, mut stored: Record, names: &mut ByStore) -> Result<(), ListError> {
-    let (is_trimmed, mut attempts) =
-        (stored.key.starts_with(&lists.keys.archive_garbage_prefix()), 1..ATTEMPTS);
+    let is_trimmed = stored.key.starts_with(&lists.keys.archive_garbage_prefix());
+    let mut attempts = 1..ATTEMPTS;
     loop {
         let result = if is_trimmed {
             of_trimmed(lists, &stored, names).await

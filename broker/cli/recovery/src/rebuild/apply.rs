@@ -62,7 +62,8 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
     if let Some(Adoption { place, identity: tag, .. }) =
         plan.adoptions.iter().find(|it| !adopt.contains(&it.identity.id))
     {
-        let (here, owner) = (place.clone(), tag.to_string());
+        let here = place.clone();
+        let owner = tag.to_string();
         return Err(RebuildError::NotAdopted { here, owner, id: tag.id });
     }
     if !alone {
@@ -133,7 +134,8 @@ async fn restore_schemas(meta: &dyn MetadataStore, head: String, copy: &StateObj
 /// Schedules the deletion of a topic's obsolete objects, and uploads its archive and the state for its first load. If
 /// the topic is not created after this, the next run finds those objects obsolete.
 async fn prepare_objects(target: &Target, keys: &Keys, topic: &mut Topic) -> Result<(), RebuildError> {
-    let (id, now_ms) = (topic.state.topic_id, target.clock.wall_ms());
+    let id = topic.state.topic_id;
+    let now_ms = target.clock.wall_ms();
     let schedule = |(ledger, object): &(LedgerId, ObjectRef)| {
         let garbage = OffloadState::Released(*object).remove(now_ms, target.grace_ms).0?;
         Some(Op::put(keys.object_garbage(object.attempt.0), garbage.encode(id, *ledger)))
@@ -215,7 +217,8 @@ async fn attach(
     counts: &BTreeMap<TopicName, u32>,
     topic: &mut Topic,
 ) -> Result<(), Failure> {
-    let (meta, cluster) = (&*target.meta, &target.cluster);
+    let meta = &*target.meta;
+    let cluster = &target.cluster;
     create_parents(cluster, namespaces, counts, &topic.name).await?;
     if let Some(copy) = &topic.schemas {
         restore_schemas(meta, keys.schema(&topic.name), copy).await?;
@@ -250,7 +253,8 @@ async fn create_parents(
     counts: &BTreeMap<TopicName, u32>,
     name: &TopicName,
 ) -> Result<(), Failure> {
-    let (namespace, base) = (name.namespace(), name.base());
+    let namespace = name.namespace();
+    let base = name.base();
     if namespaces.tenant(namespace.tenant()).is_none() {
         let tenant = Tenant { allowed_clusters: [cluster.to_owned()].into(), ..Tenant::default() };
         let made = namespaces.create_tenant(namespace.tenant(), &tenant).await;

@@ -38,15 +38,18 @@ impl SideObjects {
         let mut aborted: BTreeMap<_, _> =
             aborted.into_iter().map(|it| (it.ledger, it.derived.aborted)).collect();
         let state = |found: &Found| {
-            let (ledger, mut derived) = (found.ledger().0, found.derived.clone());
+            let ledger = found.ledger().0;
+            let mut derived = found.derived.clone();
             if derived.aborted.is_empty() {
                 derived.aborted = aborted.remove(&ledger).unwrap_or_default();
             }
-            let (first_ms, last_ms) = (found.segment.first_publish_ms, found.last_stamp_ms);
+            let first_ms = found.segment.first_publish_ms;
+            let last_ms = found.last_stamp_ms;
             LedgerState { ledger, derived, first_ms, last_ms, bytes: found.segment.bytes() }
         };
         let states: Vec<_> = ledgers.iter().map(state).skip_while(|it| it.derived.is_empty()).collect();
-        let (view, start) = (self.views.pop(), self.take_newest(topic, key::START).and_then(|it| it.start));
+        let view = self.views.pop();
+        let start = self.take_newest(topic, key::START).and_then(|it| it.start);
         // The tenant's latest store gets the collected state.
         let latest = view.as_ref().or(ledgers.last().filter(|_| !states.is_empty() || start.is_some()));
         topic.restored = latest
@@ -66,8 +69,10 @@ impl SideObjects {
 
 /// Returns the gap between the view and the first ledger, if any.
 fn add_view(topic: &mut Topic, view: &Found, first: Option<&Found>) -> Option<Finding> {
-    let (summary, state) = (view.view.as_ref()?, &mut topic.state);
-    let (horizon, offload) = (summary.horizon, view.segment.offload.clone());
+    let summary = view.view.as_ref()?;
+    let state = &mut topic.state;
+    let horizon = summary.horizon;
+    let offload = view.segment.offload.clone();
     state.side_objects.push(SideObject { ledger: view.ledger(), version: horizon.ledger.0, offload });
     // The view may cover messages that were not offloaded yet. Their positions and indexes must not be reused.
     let covered = horizon.entry.previous().map(|entry| Position::new(horizon.ledger, entry));

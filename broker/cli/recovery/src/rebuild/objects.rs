@@ -123,12 +123,14 @@ pub(crate) async fn read(
 }
 
 async fn read_small(store: &Store, key: &str, size: u64, named: ParsedKey) -> Result<Read, ObjectError> {
-    let (mut shape, mut state) = (ObjectLayout { size, footer_offset: 0, footer_crc: 0 }, None);
+    let mut shape = ObjectLayout { size, footer_offset: 0, footer_crc: 0 };
+    let mut state = None;
     if [key::SCHEMAS, key::ABORTED, key::START].contains(&named.ledger) {
         let bytes = if size == 0 { Default::default() } else { store.blobs.range(key, 0..size).await? };
         let opened =
             StateObject::open(&bytes).map_err(|error| ObjectError::Format { key: key.to_owned(), error })?;
-        (shape, state) = (small::shape_of(&bytes), Some(opened));
+        shape = small::shape_of(&bytes);
+        state = Some(opened);
     }
     let object =
         ObjectRef { attempt: named.attempt, begun_ms: named.begun_ms, shape, part: None, store: store.name };

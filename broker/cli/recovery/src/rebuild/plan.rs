@@ -43,7 +43,8 @@ impl fmt::Display for Topic {
         let first = segments.first().map_or(self.state.next_index, |segment| segment.first_index);
         let entries: u64 = segments.iter().map(|segment| segment.entries()).sum();
         let bytes: u64 = segments.iter().map(|segment| segment.bytes()).sum();
-        let (ledgers, end) = (segments.len(), self.state.next_index);
+        let ledgers = segments.len();
+        let end = self.state.next_index;
         write!(
             f,
             "{}: {ledgers} ledgers, {entries} entries, {bytes} bytes, message indexes {first}..{end}",
@@ -87,7 +88,8 @@ impl fmt::Display for Plan {
             writeln!(f, "! {} {finding}", finding.code())?;
         }
         let attached = self.topics.iter().filter(|topic| topic.attached).count();
-        let (topics, findings) = (self.topics.len(), self.findings.len());
+        let topics = self.topics.len();
+        let findings = self.findings.len();
         write!(f, "{topics} topics, {attached} of them attached, {findings} findings")
     }
 }
@@ -103,6 +105,7 @@ impl Plan {
     pub(super) fn record_ids(&mut self, ledger: LedgerId, topic: TopicId) {
         let ledger = if key::is_ledger(ledger) { ledger } else { LedgerId(0) };
         let (ledgers, topics) = self.highest.get_or_insert((ledger, topic));
-        (*ledgers, *topics) = ((*ledgers).max(ledger), (*topics).max(topic));
+        *ledgers = (*ledgers).max(ledger);
+        *topics = (*topics).max(topic);
     }
 }

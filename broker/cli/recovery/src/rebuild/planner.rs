@@ -37,7 +37,8 @@ pub async fn plan(
     progress: &(dyn Fn(usize, usize) + Sync),
 ) -> Result<Plan, RebuildError> {
     let mut plan = Plan::default();
-    let (mut objects, mut is_claimed) = (Vec::new(), false);
+    let mut objects = Vec::new();
+    let mut is_claimed = false;
     for store in stores {
         let is_own = check_identity(meta, cluster, store, &mut plan).await?;
         let (listed, uploads) = bucket(&*store.blobs, cluster).await?;
@@ -126,7 +127,8 @@ pub(super) async fn existing(lists: &Lists<'_>, topic: &Topic) -> Result<Existin
         Err(error) => return Ok(Existing::Other(format!("its record cannot be read: {error}"))),
     };
     if state.topic_id != topic.state.topic_id {
-        let (is, was) = (state.topic_id, topic.state.topic_id);
+        let is = state.topic_id;
+        let was = topic.state.topic_id;
         return Ok(Existing::Other(format!(
             "another topic has this name (id {is}; the id in the bucket is {was}). Delete it and run the \
              command again"
@@ -222,7 +224,8 @@ impl Inventory {
             plan.topics.extend(latest(topics, &mut plan.findings));
         }
         for small in self.side.into_values().flat_map(|side| side.small) {
-            let (size, why) = (small.object.shape.size, "its topic has no messages in the bucket");
+            let size = small.object.shape.size;
+            let why = "its topic has no messages in the bucket";
             plan.findings.push(Finding::Spare { key: small.key, size, why });
         }
         Ok(())
@@ -241,7 +244,8 @@ async fn choose(
     let several = attempts.len() > 1;
     let mut chosen = None;
     for found in attempts.into_iter().rev() {
-        let (key, size) = (found.key.clone(), found.object.shape.size);
+        let key = found.key.clone();
+        let size = found.object.shape.size;
         if chosen.is_some() {
             plan.findings.push(Finding::Spare { key, size, why: "another upload of its ledger is intact" });
         } else if several
@@ -277,8 +281,10 @@ fn chain(
     plan: &mut Plan,
 ) -> Option<Topic> {
     for pair in found.windows(2) {
-        let (end, next) = (pair[0].end, pair[1].segment.first_index);
-        let (after, before) = (pair[0].ledger(), pair[1].ledger());
+        let end = pair[0].end;
+        let next = pair[1].segment.first_index;
+        let after = pair[0].ledger();
+        let before = pair[1].ledger();
         if next < end {
             let why =
                 format!("ledger {before} begins at message {next}, before ledger {after} ends at {end}");

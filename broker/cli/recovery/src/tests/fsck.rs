@@ -86,7 +86,8 @@ async fn condemned_objects_and_unreadable_records_are_reported() {
         not_before_ms: u64::MAX,
         store: Default::default(),
     };
-    let (meta, names) = (&story.rig.meta.inner, &story.rig.deps.keys);
+    let meta = &story.rig.meta.inner;
+    let names = &story.rig.deps.keys;
     let condemned =
         Op::put(names.object_garbage(object.attempt.0), garbage.encode(owner.ml.topic_id(), ledgers[0]));
     let newer = Op::put(names.object_garbage(1), vec![8, 2]);

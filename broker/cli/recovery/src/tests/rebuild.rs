@@ -61,7 +61,8 @@ async fn planned(meta: &dyn MetadataStore, blobs: &SimBlobs, options: &Options) 
 }
 
 fn target(meta: Arc<dyn MetadataStore>, blobs: &SimBlobs) -> Target {
-    let (stores, clock) = (super::only(PLACE, blobs), geminga_common::clock::SystemClock::shared());
+    let stores = super::only(PLACE, blobs);
+    let clock = geminga_common::clock::SystemClock::shared();
     Target { meta, cluster: "test".into(), stores, adopt: vec![STORE], clock, grace_ms: 0, alone: false }
 }
 
@@ -116,7 +117,8 @@ async fn ledgers_that_share_an_object_are_attached_again_from_its_directory() {
 #[tokio::test]
 async fn archive_nodes_are_scheduled_for_deletion_only_when_their_topic_is_created() {
     let old = OffloadRig::new();
-    let (blobs, meta) = (left(&old, 3).await, fresh(&old).rig.meta);
+    let blobs = left(&old, 3).await;
+    let meta = fresh(&old).rig.meta;
     let topic = blobs.keys().iter().find_map(|name| key::topic_of(name)).unwrap();
     // The second node stands for one that the rebuilt topic has written.
     for attempt in [1, 2] {
@@ -146,7 +148,8 @@ async fn a_long_history_is_rebuilt_into_an_archive_and_checked_at_each_stage() {
     let report = check(&old).await;
     assert_eq!((report.to_be_removed, report.findings), (2 + 1, vec![]));
     old.sweep().await;
-    let (blobs, new) = (claimed(&old).await, fresh(&old));
+    let blobs = claimed(&old).await;
+    let new = fresh(&old);
     for _ in 0..2 {
         assert_eq!(
             carried_out(new.rig.meta.clone(), &blobs, &Options::default()).await.unwrap().findings,

@@ -53,7 +53,8 @@ impl<'a> Bookies<'a> {
         if !Arc::ptr_eq(&view, &self.view) {
             let writable = writable(&view);
             self.requirements.take_if(|_| writable != self.writable);
-            (self.view, self.writable) = (view, writable);
+            self.view = view;
+            self.writable = writable;
         }
         let with = |quorums: Quorums| stored.iter().filter(move |it| it.quorums == quorums);
         let is_witness = with(Quorums::Unreachable).any(|it| it.broker != report.broker)
@@ -61,7 +62,8 @@ impl<'a> Bookies<'a> {
         let pings_all = is_witness || self.probes.select(Probe::is_failing).next().is_some();
         self.probes.retain(|bookie, probe| self.writable.contains(bookie) && (pings_all || !probe.answers()));
         for bookie in self.probes.due(&self.writable, pings_all, now) {
-            let (rpc, to) = (self.access.rpc.clone(), bookie.clone());
+            let rpc = self.access.rpc.clone();
+            let to = bookie.clone();
             let result = |answers| if answers { Ping::Answered(None) } else { Ping::Missed };
             self.probes.start(bookie, false, move || rpc.ping(&to).map(result).boxed());
         }

@@ -110,7 +110,8 @@ impl<'a> Brokers<'a> {
 }
 
 fn start(probes: &mut Probes<Node>, assigner: &Assigner, node: &Node, peer: &Arc<Peer>, is_watched: bool) {
-    let (link, peer) = (assigner.link.clone(), peer.clone());
+    let link = assigner.link.clone();
+    let peer = peer.clone();
     probes.start(node, is_watched, move || ping(link.clone(), peer.clone()).boxed());
 }
 

@@ -14,7 +14,8 @@ pub(super) async fn evict(
     reason: &str,
 ) -> Result<(), MetaError> {
     let storage = &balancing.topics.storage;
-    let (key, value) = (storage.keys.eviction(), record_of(peer));
+    let key = storage.keys.eviction();
+    let value = record_of(peer);
     let compare = match storage.metadata.get(&key).await? {
         // Another broker has begun this eviction, and may have failed to finish it.
         Some(last) if last.value == value.as_bytes() => return storage.metadata.lease_revoke(lease).await,

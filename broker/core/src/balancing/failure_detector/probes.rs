@@ -41,7 +41,8 @@ impl<K: Ord + Clone> Probes<K> {
         if self.running.contains_key(node) {
             return;
         }
-        let (probe, stop) = (Arc::<Mutex<Probe>>::default(), self.tasks.token().child_token());
+        let probe = Arc::<Mutex<Probe>>::default();
+        let stop = self.tasks.token().child_token();
         probe.lock().is_watched = is_watched;
         self.running.insert(node.clone(), (probe.clone(), stop.clone().drop_guard()));
         let work = stop.run_until_cancelled_owned(keep_pinging(probe, Box::new(ping), self.changed.clone()));
@@ -82,7 +83,9 @@ async fn keep_pinging(
 ) {
     let state = |probe: &Probe| (probe.is_unreachable(), probe.is_refused());
     loop {
-        let (started, before, answer) = (Instant::now(), state(&probe.lock()), ping());
+        let started = Instant::now();
+        let before = state(&probe.lock());
+        let answer = ping();
         let result = timeout(PING_TIMEOUT, answer).await.unwrap_or(Ping::Missed);
         let pause = probe.lock().record(result, started.elapsed());
         if state(&probe.lock()) != before {

@@ -137,7 +137,8 @@ async fn another_broker_sweeps_after_a_crash_with_or_without_a_tombstone() {
 #[tokio::test(start_paused = true)]
 async fn a_creation_waits_for_the_sweep_and_a_late_sweep_changes_nothing() {
     let (_cluster, broker) = emptied().await;
-    let (obstacle, namespaces) = (Obstacle::of(&broker), catalog(&broker));
+    let obstacle = Obstacle::of(&broker);
+    let namespaces = catalog(&broker);
     namespaces.delete_namespace(&name()).await.unwrap();
     let refused = namespaces.create_namespace(&name(), &namespaces.initial_policies()).await;
     assert!(matches!(refused, Err(NamespaceError::Sweep(_))));
@@ -147,7 +148,8 @@ async fn a_creation_waits_for_the_sweep_and_a_late_sweep_changes_nothing() {
     assert_eq!(stored(&broker).await, "bd cl l ns owner t");
 
     let all = async || list_all(&*namespaces.metadata(), keys().root()).await.unwrap();
-    let (before, bundle) = (all().await, topics(&broker).bundles.bundle_of(&orders()).unwrap());
+    let before = all().await;
+    let bundle = topics(&broker).bundles.bundle_of(&orders()).unwrap();
     let guard = obstacle.guard.lock().clone();
     let late = Sweep { namespaces, deleted: &Deleted::Namespace(name()), guard, has_tombstone: true };
     assert!(delete_log(topics(&broker), &late, &bundle).await.is_err());
@@ -219,7 +221,8 @@ async fn below_level_7_the_epoch_counters_stay() {
 async fn a_lifetime_ends_even_if_the_cache_misses_the_deletion() {
     let (_cluster, broker) = emptied().await;
     let lifetime = || catalog(&broker).incarnations().lifetime(&name());
-    let (old, mut policies) = (lifetime(), catalog(&broker).initial_policies());
+    let old = lifetime();
+    let mut policies = catalog(&broker).initial_policies();
     policies.incarnation = Some(1);
     write(&broker, vec![Op::put(keys().namespace(&name()), geminga_broker_catalog::encode(&policies))]).await;
     assert!(old.is_cancelled() && !lifetime().is_cancelled());
@@ -229,7 +232,8 @@ async fn a_lifetime_ends_even_if_the_cache_misses_the_deletion() {
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_deletion_of_a_topic_leaves_nothing_to_its_successor() {
     for next in ["sweep", "topic", "partitioned"] {
-        let (broker, name) = (Cluster::new().await.add_broker().await, topic("t"));
+        let broker = Cluster::new().await.add_broker().await;
+        let name = topic("t");
         let grant = (name.to_string(), [("role".to_owned(), [AuthAction::Produce].into())].into());
         broker
             .server

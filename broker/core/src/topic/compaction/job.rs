@@ -79,7 +79,8 @@ impl Job {
         let oldest = self.tombstones.waiting.unwrap_or((self.horizon, self.context.clock.wall_ms()));
         let times = ViewTimes { horizon_ms: self.horizon_ms, tombstones: has_tombstones.then_some(oldest) };
         let mut writer = ViewWriter::new(self.ledgers.create().await.map_err(failed)?, self.horizon, times);
-        let (mut source, mut rewrite) = (self.source(), Rewrite { kept, output: Vec::new(), removed: 0 });
+        let mut source = self.source();
+        let mut rewrite = Rewrite { kept, output: Vec::new(), removed: 0 };
         while source.fill().await? {
             rewrite = source.step(rewrite, Rewrite::add).await?;
             for (entry, last_batch_index) in rewrite.output.drain(..) {
@@ -93,15 +94,13 @@ impl Job {
 
     /// The messages to keep, and whether tombstones may be among them.
     async fn select(&self) -> Result<(RoaringTreemap, bool), TopicError> {
-        let (mut pass, mut is_needed) = (
-            Pass {
-                selection: Selection::new(KEYS_MAX),
-                tombstones: self.tombstones,
-                has_tombstones: false,
-                malformed: None,
-            },
-            true,
-        );
+        let mut pass = Pass {
+            selection: Selection::new(KEYS_MAX),
+            tombstones: self.tombstones,
+            has_tombstones: false,
+            malformed: None,
+        };
+        let mut is_needed = true;
         while is_needed {
             let mut source = self.source();
             while source.fill().await? {
@@ -168,7 +167,8 @@ impl Source {
         mut state: S,
         add: fn(&mut S, &EntryFormats, ReadEntry) -> usize,
     ) -> Result<S, TopicError> {
-        let (mut entries, formats) = (std::mem::take(&mut self.entries), self.context.formats.clone());
+        let mut entries = std::mem::take(&mut self.entries);
+        let formats = self.context.formats.clone();
         let work = move || {
             let mut bytes = 0;
             while let Some(entry) = entries.pop_front_if(|_| bytes < STEP_BYTES) {
@@ -229,12 +229,14 @@ struct Rewrite {
 
 impl Rewrite {
     fn add(&mut self, formats: &EntryFormats, mut read: ReadEntry) -> usize {
-        let (first, messages) = (read.indexes().start, read.entry.header.messages);
+        let first = read.indexes().start;
+        let messages = read.entry.header.messages;
         let is_kept = |nth: u32| self.kept.contains(first + u64::from(nth));
         let count = (0..messages).filter(|nth| is_kept(*nth)).count() as u32;
         self.removed += u64::from(messages - count);
         let Some(mut last) = (0..messages).rev().find(|nth| is_kept(*nth)) else { return 0 };
-        let (info, mut kept) = (formats.inspect(&read, false).unwrap_or_default(), Vec::new());
+        let info = formats.inspect(&read, false).unwrap_or_default();
+        let mut kept = Vec::new();
         if count < messages {
             match formats.repack(&read, &is_kept, Removal::Placeholder) {
                 Ok(payload) => {

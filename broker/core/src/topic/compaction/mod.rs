@@ -83,7 +83,8 @@ pub(super) struct Compactor {
 
 impl Compactor {
     pub(super) fn new(resume: Resume<Self>) -> Self {
-        let (stats, truncated) = (CompactionSnapshot::default(), START);
+        let stats = CompactionSnapshot::default();
+        let truncated = START;
         Self { phase: Phase::Idle, jobs: 0, stats, started_ms: 0, next_ms: 0, truncated, resume }
     }
 
@@ -156,15 +157,18 @@ impl Compactor {
     }
 
     fn plan(&mut self, topic: &mut TopicState, is_requested: bool) {
-        let (end, lag_ms) = (topic.stable_end(), topic.policies.timed_compaction().map(|it| it.lag_min_ms));
+        let end = topic.stable_end();
+        let lag_ms = topic.policies.timed_compaction().map(|it| it.lag_min_ms);
         let horizon_ms = lag_ms.map(|ms| topic.wall_ms().saturating_sub(ms).max(1));
-        let (expires, searched_ms) =
-            (topic.policies.view_retention().is_some(), horizon_ms.filter(|_| lag_ms > Some(0)));
+        let expires = topic.policies.view_retention().is_some();
+        let searched_ms = horizon_ms.filter(|_| lag_ms > Some(0));
         if !expires && searched_ms.is_none() {
             return self.planned(topic, end, horizon_ms, is_requested);
         }
-        (self.jobs, self.phase) = (self.jobs + 1, Phase::Planning);
-        let (id, state) = (self.jobs, topic.resume.clone());
+        self.jobs = self.jobs + 1;
+        self.phase = Phase::Planning;
+        let id = self.jobs;
+        let state = topic.resume.clone();
         let found = self.resume.reply(move |this, topic, horizon| match horizon {
             _ if id != this.jobs || !matches!(this.phase, Phase::Planning) => {}
             Ok(horizon) => this.planned(topic, end.min(horizon), horizon_ms, is_requested),
@@ -186,7 +190,8 @@ impl Compactor {
         is_requested: bool,
     ) {
         self.phase = Phase::Idle;
-        let (from, now_ms) = (self.uncompacted(topic), topic.wall_ms());
+        let from = self.uncompacted(topic);
+        let now_ms = topic.wall_ms();
         let is_due =
             self.progress(topic, horizon).compaction_ms(&topic.policies).is_some_and(|ms| ms <= now_ms);
         if is_due || (is_requested && topic.log.clamp(from) < horizon) {
@@ -219,8 +224,10 @@ impl Compactor {
             horizon_ms,
             tombstones: Tombstones::of(topic),
         };
-        (self.jobs, self.started_ms) = (self.jobs + 1, topic.wall_ms());
-        let (id, resume) = (self.jobs, self.resume.clone());
+        self.jobs = self.jobs + 1;
+        self.started_ms = topic.wall_ms();
+        let id = self.jobs;
+        let resume = self.resume.clone();
         let job = topic.spawn_guarded(format!("compaction of {}", topic.name), async move {
             let result = job.run().await;
             resume.run(move |this, topic| {
@@ -229,8 +236,10 @@ impl Compactor {
                 }
             });
         });
-        (self.phase, self.stats.status) = (Phase::Running { _job: job }, CompactionStatus::Running);
-        (topic.is_compacting, topic.trim_due) = (true, true);
+        self.phase = Phase::Running { _job: job };
+        self.stats.status = CompactionStatus::Running;
+        topic.is_compacting = true;
+        topic.trim_due = true;
     }
 
     fn commit(&mut self, topic: &mut TopicState, result: Result<Compacted, TopicError>) {
@@ -251,7 +260,8 @@ impl Compactor {
         done: Reply<()>,
     ) {
         self.phase = Phase::Committing;
-        let ((add, index), old) = (new.unzip(), topic.compacted.as_ref().map(|view| view.ledger));
+        let (add, index) = new.unzip();
+        let old = topic.compacted.as_ref().map(|view| view.ledger);
         let change = SideChange { add, remove: old.into_iter().collect(), objects: None };
         topic.change_side(change, move |topic, result| {
             // At once, because the previous view can no longer be read.
@@ -265,12 +275,16 @@ impl Compactor {
     }
 
     fn finish(&mut self, topic: &mut TopicState, removed: Result<u64, TopicError>) {
-        let (now_ms, stats) = (topic.wall_ms(), &mut self.stats);
-        (self.phase, topic.is_compacting, topic.trim_due) = (Phase::Idle, false, true);
+        let now_ms = topic.wall_ms();
+        let stats = &mut self.stats;
+        self.phase = Phase::Idle;
+        topic.is_compacting = false;
+        topic.trim_due = true;
         match removed {
             Ok(removed) => {
-                (stats.status, stats.removed, stats.succeeded_ms) =
-                    (CompactionStatus::Success, removed, now_ms);
+                stats.status = CompactionStatus::Success;
+                stats.removed = removed;
+                stats.succeeded_ms = now_ms;
                 stats.duration_ms = now_ms.saturating_sub(self.started_ms);
                 // Each compaction rewrites the whole view, so a topic may spend only a fifth of its time on it.
                 self.next_ms = now_ms + PAUSE_MIN_MS.max(4 * stats.duration_ms);
@@ -279,7 +293,8 @@ impl Compactor {
                 if !topic.closing {
                     tracing::warn!(topic = %topic.name, %error, "compaction failed; the previous view stays in use");
                 }
-                (stats.status, stats.failed_ms) = (CompactionStatus::Error(error.to_string()), now_ms);
+                stats.status = CompactionStatus::Error(error.to_string());
+                stats.failed_ms = now_ms;
                 self.next_ms = now_ms + RETRY_MS;
             }
         }
@@ -294,13 +309,16 @@ impl Compactor {
         if truncate {
             self.truncated = topic.log.end();
         }
-        (self.phase, self.stats.status) = (Phase::Idle, CompactionStatus::NotRun);
-        (topic.is_compacting, topic.trim_due) = (false, true);
+        self.phase = Phase::Idle;
+        self.stats.status = CompactionStatus::NotRun;
+        topic.is_compacting = false;
+        topic.trim_due = true;
         if topic.compacted.is_none() {
             return reply.send(Ok(()));
         }
         let done = self.resume.reply(|this, topic, result| {
-            (this.phase, topic.trim_due) = (Phase::Idle, true);
+            this.phase = Phase::Idle;
+            topic.trim_due = true;
             reply.send(result);
         });
         self.replace_view(topic, None, done);

@@ -57,7 +57,8 @@ impl Selection {
 
     /// Adds the next message that has a key. `entry` describes the entry that holds it.
     pub(super) fn add(&mut self, index: u64, key: impl AsRef<[u8]>, is_tombstone: bool, entry: &EntryInfo) {
-        let (key, mut earlier) = (key.as_ref(), Vec::new());
+        let key = key.as_ref();
+        let mut earlier = Vec::new();
         if let Some(ChunkRef { uuid_hash, chunk_id, total }) = entry.chunk {
             let message = (uuid_hash, entry.publish_ms);
             if chunk_id < total - 1 {
@@ -91,7 +92,8 @@ impl Selection {
     }
 
     fn halve_range(&mut self) {
-        let (start, end) = (*self.range.start(), self.range.start().midpoint(*self.range.end()));
+        let start = *self.range.start();
+        let end = self.range.start().midpoint(*self.range.end());
         self.range = start..=end;
         // Removing keys in place would leave markers that make the table grow.
         let remaining: Vec<_> = self.latest.drain().filter(|((high, _), _)| *high <= end).collect();
@@ -130,7 +132,8 @@ mod tests {
             messages.iter().zip(0..).map(|((key, deletes), index)| (key, (index, deletes))).collect();
         let expected: RoaringTreemap =
             latest.values().filter(|(_, deletes)| !**deletes).map(|(index, _)| *index).collect();
-        let (mut selection, mut passes) = (Selection::new(100), 0);
+        let mut selection = Selection::new(100);
+        let mut passes = 0;
         loop {
             for ((key, is_tombstone), index) in messages.iter().zip(0..) {
                 selection.add(index, key, *is_tombstone, &EntryInfo::default());

@@ -67,8 +67,8 @@ pub(super) async fn merge(
     inputs: Vec<(SideReader, Arc<Run>)>,
     is_wanted: impl Fn(&Delayed) -> bool,
 ) -> Written {
-    let (mut scans, mut heads): (Vec<_>, _) =
-        (inputs.into_iter().map(RunScan::new).collect(), BinaryHeap::new());
+    let mut scans: Vec<_> = inputs.into_iter().map(RunScan::new).collect();
+    let mut heads = BinaryHeap::new();
     for (input, scan) in scans.iter_mut().enumerate() {
         heads.extend(scan.next().await?.map(|entry| Reverse((entry, input))));
     }

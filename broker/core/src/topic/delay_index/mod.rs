@@ -154,7 +154,8 @@ pub(super) fn maintain(topic: &mut TopicState) {
     if (index.buffer.is_empty() && index.runs.is_empty() && index.retry_ms == 0) || topic.closing {
         return;
     }
-    let (now_ms, first) = (topic.wall_ms(), topic.log.first_position());
+    let now_ms = topic.wall_ms();
+    let first = topic.log.first_position();
     let is_obsolete = |run: &&Arc<Run>| {
         run.index.last_due_ms.saturating_add(GRACE_MS) <= now_ms || run.index.positions.last() < Some(first)
     };
@@ -187,7 +188,8 @@ fn flush(topic: &mut TopicState, is_wanted: impl Fn(&Delayed) -> bool) {
     if 2 * index.buffer.len() < topic.context.config.delay_buffer_entries {
         return;
     }
-    let (mut entries, resume) = (std::mem::take(&mut index.buffer), topic.resume.clone());
+    let mut entries = std::mem::take(&mut index.buffer);
+    let resume = topic.resume.clone();
     topic.delay_index.flushing =
         Some(topic.spawn_guarded(format!("delay index of {}", topic.name), async move {
             let written = jobs::write(&ledgers, &mut entries).await;
@@ -212,9 +214,8 @@ fn merge(topic: &mut TopicState, is_wanted: impl Fn(&Delayed) -> bool + Send + '
     let remove = inputs.iter().map(|run| run.id).collect();
     let inputs: Option<Vec<_>> =
         inputs.into_iter().map(|run| Some((topic.side_reader(run.id)?, run))).collect();
-    let (Some((inputs, ledgers)), resume) = (inputs.zip(topic.side_factory()), topic.resume.clone()) else {
-        return;
-    };
+    let Some((inputs, ledgers)) = inputs.zip(topic.side_factory()) else { return };
+    let resume = topic.resume.clone();
     topic.delay_index.merging =
         Some(topic.spawn_guarded(format!("delay index of {}", topic.name), async move {
             let written = jobs::merge(&ledgers, inputs, is_wanted).await;

@@ -76,7 +76,8 @@ impl Assembler {
         mut origin: Origin,
         kind: Kind,
     ) -> Result<Assembled, TopicError> {
-        let (mut out, mut joined_bytes) = (Assembled::default(), 0);
+        let mut out = Assembled::default();
+        let mut joined_bytes = 0;
         if entries.iter().all(|it| it.entry.header.kind == kind && self.chunk_of(it).is_none()) {
             return Ok(Assembled { entries, ..out });
         }
@@ -114,7 +115,8 @@ impl Assembler {
         range: Range<u64>,
         mut visit: impl FnMut(&ReadEntry) -> bool,
     ) -> Result<(), TopicError> {
-        let (mut from, mut at) = (range.start, locate(&self.topic, range.start).await?);
+        let mut from = range.start;
+        let mut at = locate(&self.topic, range.start).await?;
         while from < range.end {
             let query =
                 LogQuery { from, bytes_max: READ_BYTES, committed_only: false, prefers_compacted: false };
@@ -134,11 +136,16 @@ impl Assembler {
         mut visit: impl FnMut(u32, &ReadEntry) -> bool,
     ) -> Result<Option<Position>, TopicError> {
         let first = self.topic.ask(|topic, reply| reply.send(Ok(bounds::known(topic).first))).await?;
-        let (mut end, mut step) = (known.indexes().start, u64::from(chunk.chunk_id).clamp(1, 1024));
-        let (mut missing, mut seen, mut start, mut is_over) = (chunk.chunk_id, BTreeSet::new(), None, false);
+        let mut end = known.indexes().start;
+        let mut step = u64::from(chunk.chunk_id).clamp(1, 1024);
+        let mut missing = chunk.chunk_id;
+        let mut seen = BTreeSet::new();
+        let mut start = None;
+        let mut is_over = false;
         while missing > 0 && end > first && !is_over {
             let range = end.saturating_sub(step).max(first)..end;
-            (end, step) = (range.start, 2 * step);
+            end = range.start;
+            step = 2 * step;
             let found = self.read(range, |read| {
                 is_over |= read.entry.header.timestamp_ms + CHUNK_SPAN_MS < known.entry.header.timestamp_ms;
                 let Some((other, _)) = self.chunk_of(read) else { return true };
@@ -202,7 +209,9 @@ impl Assembler {
 
     /// The first chunk of the oldest message that starts before an index and continues shortly after it.
     pub(super) async fn start_of_open_message(&self, index: u64) -> Result<Option<Position>, TopicError> {
-        let (mut firsts, mut bytes, mut starts) = (BTreeMap::new(), 0, Vec::new());
+        let mut firsts = BTreeMap::new();
+        let mut bytes = 0;
+        let mut starts = Vec::new();
         let found = self.read(index..index.saturating_add(INTERLEAVED_MAX), |read| {
             if let Some((chunk, _)) = self.chunk_of(read) {
                 firsts.entry(chunk.uuid_hash).or_insert_with(|| (read.clone(), chunk));

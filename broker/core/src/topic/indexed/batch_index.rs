@@ -113,8 +113,10 @@ impl BatchIndex {
         let position =
             |nth: usize| Position::new(LedgerId(positions[2 * nth]), EntryId(positions[2 * nth + 1]));
         let mut this = Self::new(cursors.clone(), Phase::Recovering, position(0));
-        (this.since, this.truncated) = (position(1), (first_index, position(2)));
-        (this.producers, this.truncating) = (Producers::restore(producers, has_forgotten), this.truncated);
+        this.since = position(1);
+        this.truncated = (first_index, position(2));
+        this.producers = Producers::restore(producers, has_forgotten);
+        this.truncating = this.truncated;
         this.pinned = (positions.len() == 8).then(|| position(3));
         for (key, stored) in attachments {
             if let AttachmentKey::RecordTimes(ledger) = key {
@@ -186,8 +188,10 @@ pub(in crate::topic) fn when_ready(topic: &mut TopicState, reply: Reply<()>) {
 
 /// When [`maintain`] has work to do, in milliseconds since 1970.
 pub(in crate::topic) fn wake_ms(topic: &TopicState) -> Option<u64> {
-    let (index, log) = (topic.batches.as_ref().filter(|index| index.working == 0)?, &topic.log);
-    let (from, end) = (index.applied, log.end());
+    let index = topic.batches.as_ref().filter(|index| index.working == 0)?;
+    let log = &topic.log;
+    let from = index.applied;
+    let end = log.end();
     match index.phase {
         Phase::Recovering | Phase::Starting => Some(index.attempt_ms + RETRY_MS),
         Phase::Ready if from == end => None,
@@ -220,12 +224,14 @@ pub(in crate::topic) fn maintain(topic: &mut TopicState) {
 
 fn replay(topic: &mut TopicState, read: Result<Vec<ReadEntry>, ReadError>) {
     let Some(index) = &mut topic.batches else { return };
-    let (formats, log) = (&topic.context.formats, &topic.log);
+    let formats = &topic.context.formats;
+    let log = &topic.log;
     index.working -= 1;
     match read {
         Ok(entries) => {
             for read in entries {
-                let (at, header) = (read.position, &read.entry.header);
+                let at = read.position;
+                let header = &read.entry.header;
                 let time_ms = formats.highest_time(&read);
                 index.times.add(at, time_ms..=time_ms, |from| log.size_between(from, at));
                 // A copy from another cluster is not part of any sequence here.
@@ -247,7 +253,8 @@ fn replay(topic: &mut TopicState, read: Result<Vec<ReadEntry>, ReadError>) {
     }
     if log.clamp(index.applied) >= log.end() {
         // From now on, `applied` is the position of the latest snapshot.
-        (index.phase, index.applied) = (Phase::Ready, index.hold);
+        index.phase = Phase::Ready;
+        index.applied = index.hold;
         index.release(&Ok(()));
     }
 }
@@ -282,9 +289,13 @@ pub(super) fn pin(topic: &mut TopicState, at: Position, reply: Reply<()>) {
 }
 
 fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
-    let (end, now_ms, resume) = (topic.log.end(), topic.wall_ms(), topic.resume.clone());
+    let end = topic.log.end();
+    let now_ms = topic.wall_ms();
+    let resume = topic.resume.clone();
     let Some(index) = &mut topic.batches else { return };
-    (index.applied, index.attempt_ms, index.working) = (end, now_ms, index.working + 1);
+    index.applied = end;
+    index.attempt_ms = now_ms;
+    index.working = index.working + 1;
     let truncated = index.truncating;
     let snapshot = Snapshot {
         version: VERSION,
@@ -305,8 +316,11 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
         resume.try_run(move |(), topic| {
             result.map_err(|error| TopicError::storage(&error))?;
             if let Some(index) = &mut topic.batches {
-                (index.hold, index.truncated, index.phase) = (end, truncated, Phase::Ready);
-                (index.working, topic.trim_due) = (index.working - 1, true);
+                index.hold = end;
+                index.truncated = truncated;
+                index.phase = Phase::Ready;
+                index.working = index.working - 1;
+                topic.trim_due = true;
                 index.waiting.extend(reply);
                 index.release(&Ok(()));
             }
@@ -325,7 +339,8 @@ mod tests {
     fn the_format_matches_its_golden_bytes() {
         let mut producers = Producers::default();
         producers.store(BatchSequence { producer: 7, epoch: 1, first: 2 }, 3, 4, 5);
-        let (positions, producers) = (vec![1, 2, 3, 4, 5, 6], producers.snapshot(5));
+        let positions = vec![1, 2, 3, 4, 5, 6];
+        let producers = producers.snapshot(5);
         let snapshot =
             Snapshot { version: VERSION, positions, first_index: 9, producers, has_forgotten: true };
         let golden = [

@@ -63,7 +63,8 @@ pub(in crate::topic) fn index_of(topic: &mut TopicState, at: Position, reply: Re
 /// Finds the exact bounds.
 pub(in crate::topic) fn current(topic: &mut TopicState, reply: Reply<Bounds>) {
     publish(topic);
-    let (bounds, at) = (known(topic), topic.stable_end());
+    let bounds = known(topic);
+    let at = topic.stable_end();
     let exact = move |stable: u64| Bounds { stable: stable.max(bounds.first), ..bounds };
     index_of(topic, at, Reply::new(move |stable| reply.send(stable.map(exact))));
 }
@@ -81,7 +82,9 @@ pub(in crate::topic) fn publish(topic: &mut TopicState) {
     if topic.readers.take_if(|readers| readers.count() == 0).is_some() || topic.readers.is_none() {
         return;
     }
-    let (bounds, end, stable) = (known(topic), topic.log.end(), topic.stable_end());
+    let bounds = known(topic);
+    let end = topic.log.end();
+    let stable = topic.stable_end();
     let Some(readers) = &mut topic.readers else { return };
     readers.sender.send_if_modified(|old| {
         let new =

@@ -44,7 +44,8 @@ impl DerivedState {
         &self,
         changes: Vec<RowChange>,
     ) -> impl Future<Output = Result<(), TopicError>> + Send + use<> {
-        let ((reply, written), mut slots) = (Reply::channel(), self.slots.lock());
+        let (reply, written) = Reply::channel();
+        let mut slots = self.slots.lock();
         let changes: Vec<_> = changes.into_iter().map(|change| slots.apply(change)).collect();
         self.handle.resume(Message::Subscriptions).run(|subs, topic| {
             if topic.closing {

@@ -42,7 +42,8 @@ impl Producer {
         if self.epoch != u32::from(sequence.epoch) {
             self.batches.clear();
         }
-        (self.id, self.epoch) = (sequence.producer, sequence.epoch.into());
+        self.id = sequence.producer;
+        self.epoch = sequence.epoch.into();
         if self.batches.len() >= BATCHES_MAX {
             self.batches.remove(0);
         }

@@ -78,14 +78,16 @@ pub(super) fn has_timed_view(topic: &TopicState) -> bool {
 
 /// The position below which reads use the compacted view, if there is one.
 pub(super) fn view_end(topic: &TopicState, is_preferred: bool) -> Option<Position> {
-    let (horizon, first) = (topic.compacted.as_ref()?.summary.horizon, topic.positions(false).first());
+    let horizon = topic.compacted.as_ref()?.summary.horizon;
+    let first = topic.positions(false).first();
     Some(if is_preferred { horizon.max(first) } else { first })
 }
 
 impl Read {
     pub(super) async fn run(mut self, delivery: &Resume<Delivery>) -> Result<Chunk, TopicError> {
         loop {
-            let ((reply, step), resume) = (Reply::channel(), delivery.clone());
+            let (reply, step) = Reply::channel();
+            let resume = delivery.clone();
             delivery.run(move |delivery, topic| self.start(delivery, topic, resume, reply));
             self.at = match step.await? {
                 Step::Done(chunk) => return Ok(chunk),
@@ -125,7 +127,8 @@ impl Read {
     ) {
         if self.query.from < super::bounds::known(topic).first {
             // The reader learns of the trim from the bounds.
-            let (entries, next) = (Vec::new(), (self.query.from, self.at));
+            let entries = Vec::new();
+            let next = (self.query.from, self.at);
             let chunk =
                 Chunk { entries, origin: Origin::Log, next, paused_until: None, may_be_expired: false };
             return reply.send(Ok(Step::Done(chunk)));

@@ -43,7 +43,8 @@ impl LogReader {
         consumer: Option<Arc<dyn Client>>,
     ) -> BoxFuture<'static, Result<Self, TopicError>> {
         Box::pin(async move {
-            let (topic, delivery) = (handle.resume(Message::Reader), handle.resume(Message::Delivery));
+            let topic = handle.resume(Message::Reader);
+            let delivery = handle.resume(Message::Delivery);
             let opened = topic.ask(|topic, reply| match topic.log.ledgers().map(|it| it.owner_epoch()) {
                 _ if topic.closing => {}
                 Some(epoch) => reply.send(Ok((topic.context.clone(), bounds::subscribe(topic), epoch))),
@@ -162,9 +163,11 @@ impl LogReader {
             if !whole.unreadable.is_empty() {
                 self.set_aside(whole.unreadable).await?;
             }
-            (entries, next) = (whole.entries, whole.rest.unwrap_or(next));
+            entries = whole.entries;
+            next = whole.rest.unwrap_or(next);
         }
-        (self.bookmarks[1], self.paused_until) = (next, paused_until);
+        self.bookmarks[1] = next;
+        self.paused_until = paused_until;
         Ok(LogEntries { entries, next: next.0 })
     }
 

@@ -174,7 +174,8 @@ impl RecordTimes {
                 self.blocks.insert(start, block);
                 self.changed.extend([start.ledger, at.ledger]);
             } else {
-                (start, block) = (at, next);
+                start = at;
+                block = next;
             }
         }
     }
@@ -219,7 +220,8 @@ mod tests {
 
     /// Asserts that the index leads to the first match, and that no probe of a bisection could skip it.
     fn assert_finds(stored: &Stored, entries: &[(Position, u64)], wanted: u64) {
-        let (mut times, mut from) = (RecordTimes::default(), entries[0].0);
+        let mut times = RecordTimes::default();
+        let mut from = entries[0].0;
         stored.iter().for_each(|(ledger, value)| times.restore(*ledger, value));
         let Some(first) = entries.iter().position(|it| it.1 >= wanted) else { return };
         loop {
@@ -236,7 +238,9 @@ mod tests {
     #[test]
     fn the_first_match_is_found_after_merges_trims_and_a_crash_at_any_write() {
         for (seed, per_ledger, jitter) in [(1, 3, 5), (2, 20, 50), (3, 2, 9000), (4, 1000, 500)] {
-            let (mut rng, mut times, mut stored) = (Rng::seeded(seed), RecordTimes::default(), Stored::new());
+            let mut rng = Rng::seeded(seed);
+            let mut times = RecordTimes::default();
+            let mut stored = Stored::new();
             let at = |n: u64| Position::new(LedgerId(n / per_ledger * 3), EntryId(n % per_ledger));
             let entries: Vec<_> = (0..3000).map(|n| (at(n), n + rng.below(jitter))).collect();
             for end in (100..=3000).step_by(100) {
@@ -257,7 +261,9 @@ mod tests {
 
     #[test]
     fn the_index_of_many_ledgers_stays_small() {
-        let (mut rng, mut times, mut stored) = (Rng::seeded(1), RecordTimes::default(), Stored::new());
+        let mut rng = Rng::seeded(1);
+        let mut times = RecordTimes::default();
+        let mut stored = Stored::new();
         for ledger in 0..100_000 {
             let ms = ledger * 1000 + rng.below(5000);
             times.add(start_of(LedgerId(ledger)), ms..=ms, |_| 0);

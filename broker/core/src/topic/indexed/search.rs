@@ -36,13 +36,14 @@ impl Goal {
 
     fn offer(&mut self, index: u64, time_ms: u64) {
         if !self.is_reached() && index >= self.lowest.index && time_ms >= self.lowest.time_ms {
-            (self.found, self.lowest.time_ms) =
-                (Some(TimedIndex { index, time_ms }), time_ms.saturating_add(1));
+            self.found = Some(TimedIndex { index, time_ms });
+            self.lowest.time_ms = time_ms.saturating_add(1);
         }
     }
 
     fn offer_entry(&mut self, formats: &EntryFormats, read: &ReadEntry) {
-        let (indexes, time_ms) = (read.indexes(), formats.highest_time(read));
+        let indexes = read.indexes();
+        let time_ms = formats.highest_time(read);
         if self.is_reached() || indexes.end <= self.lowest.index || time_ms < self.lowest.time_ms {
             return;
         }
@@ -182,7 +183,8 @@ impl Search<'_> {
     }
 
     async fn among(&mut self, entries: Vec<ReadEntry>) -> Result<(), TopicError> {
-        let (formats, mut goal) = (self.context.formats.clone(), self.goal);
+        let formats = self.context.formats.clone();
+        let mut goal = self.goal;
         let find = async move {
             entries.iter().for_each(|entry| goal.offer_entry(&formats, entry));
             goal

@@ -13,7 +13,8 @@ fn name(local: &str) -> TopicName {
 }
 
 async fn subscribe(server: &TestCore, sub: &str, kind: SubscriptionType) -> (Arc<Recorder>, Consumer) {
-    let (client, options) = (Recorder::new(), SubscribeOptions { create_topic: true, schema: None });
+    let client = Recorder::new();
+    let options = SubscribeOptions { create_topic: true, schema: None };
     let spec = ConsumerSpec { kind, initial: InitialPosition::Earliest, ..client.consumer_spec(sub) };
     let consumer = server.session.subscribe(&name("t"), spec, &options).await.unwrap();
     (client, consumer)

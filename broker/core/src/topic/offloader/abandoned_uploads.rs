@@ -35,7 +35,8 @@ impl AbandonedUploads {
     }
 
     pub(super) fn retry_now(&mut self) {
-        (self.blocked, self.not_before_ms) = (None, 0);
+        self.blocked = None;
+        self.not_before_ms = 0;
     }
 
     /// Records the result of [`resolve`]. Returns the upload that is still blocked, unless the previous
@@ -46,7 +47,8 @@ impl AbandonedUploads {
             self.not_before_ms = now_ms + BACKOFF.bound(self.failures).as_millis() as u64;
             self.failures += 1;
         } else {
-            (self.failures, self.not_before_ms) = (0, 0);
+            self.failures = 0;
+            self.not_before_ms = 0;
         }
         let previous = std::mem::replace(&mut self.blocked, blocked.clone());
         blocked.filter(|blocked| previous.as_ref() != Some(blocked))

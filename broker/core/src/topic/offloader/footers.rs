@@ -73,7 +73,8 @@ impl<S: Source> Source for IndexingReader<S> {
 
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
         Box::pin(async move {
-            let (entries, index) = (self.reader.read(first, bytes_max).await?, self.index.clone());
+            let entries = self.reader.read(first, bytes_max).await?;
+            let index = self.index.clone();
             let indexed = async move {
                 index.lock().add(&entries);
                 entries

@@ -113,7 +113,8 @@ impl Offloader {
         if topic.context.tier.is_none() || topic.closing {
             return;
         }
-        let (now_ms, start) = (topic.wall_ms(), start_copy::mark(topic));
+        let now_ms = topic.wall_ms();
+        let start = start_copy::mark(topic);
         let Some(ledger) = topic.log.ledgers() else { return };
         let version = Some((ledger.chain_version(), start));
         if self.decided_version == version && self.wake_ms.is_none_or(|at| now_ms < at) {
@@ -165,11 +166,13 @@ impl Offloader {
         if self.side.running.is_some() {
             return true;
         }
-        let (due_ms, is_requested) = (self.side.due_ms(topic), std::mem::take(&mut self.side.is_requested));
+        let due_ms = self.side.due_ms(topic);
+        let is_requested = std::mem::take(&mut self.side.is_requested);
         match due_ms.and_then(|ms| Some((ms, Copier::new(topic)?))) {
             Some((ms, _)) if ms > now_ms => self.wake_at(ms),
             Some((_, copier)) => {
-                let (resume, has_ledgers) = (self.resume.clone(), topic.log.offloaded_bytes() > 0);
+                let resume = self.resume.clone();
+                let has_ledgers = topic.log.offloaded_bytes() > 0;
                 let start = self.side.start_step(topic, is_requested);
                 let update = async move {
                     let result = copier.update(is_requested, start).await;
@@ -254,7 +257,9 @@ impl Offloader {
         let Some(tier) = topic.context.tier.clone() else { return };
         let jobs: Option<Vec<_>> = ledgers.iter().map(|id| footers::job(topic, *id)).collect();
         let (Some(jobs), Some(&first), Some(&last)) = (jobs, ledgers.first(), ledgers.last()) else { return };
-        let (record, copier, name) = (Record(self.resume.clone()), Copier::new(topic), topic.name.clone());
+        let record = Record(self.resume.clone());
+        let copier = Copier::new(topic);
+        let name = topic.name.clone();
         // The upload is cancelled when the topic is unloaded. The next owner cleans up the incomplete upload.
         let guard = topic.spawn_guarded(format!("offload of ledger {first}"), async move {
             let upload = async {
@@ -279,12 +284,14 @@ impl Offloader {
     ) {
         self.uploading = None;
         self.reconsider();
-        let (name, now_ms) = (&topic.name, topic.wall_ms());
+        let name = &topic.name;
+        let now_ms = topic.wall_ms();
         match result {
             Ok(objects) => {
                 self.uploads.succeeded(first, last, now_ms);
                 self.side.store_answered(now_ms);
-                let (ledgers, bytes) = (objects.len(), objects.first().map_or(0, ObjectRef::whole));
+                let ledgers = objects.len();
+                let bytes = objects.first().map_or(0, ObjectRef::whole);
                 tracing::info!(topic = %name, %first, %last, ledgers, bytes, "offloaded ledgers to the object store");
             }
             Err(error) if !topic.log.has_closed(first) => {
@@ -310,20 +317,23 @@ impl Offloader {
         let copies = |id| self.releases.is_last_chance(id).then(|| ledger.bookie_reader(id)).flatten();
         let objects =
             due.iter().filter_map(|id| Some((ledger.offloaded_object(*id)?, copies(*id)))).collect();
-        let (last, resume) = (ledger.last_entry_reader(due), self.resume.clone());
+        let last = ledger.last_entry_reader(due);
+        let resume = self.resume.clone();
         let report = move |event| resume.run(|this, topic| this.release_event(topic, event));
         let check = release::check_objects(tier, objects, last, report);
         self.releases.checking = Some(topic.spawn_guarded("check offloaded ledgers".to_owned(), check));
     }
 
     fn release_event(&mut self, topic: &mut TopicState, event: CheckEvent) {
-        let (name, now_ms) = (topic.name.clone(), topic.wall_ms());
+        let name = topic.name.clone();
+        let now_ms = topic.wall_ms();
         match event {
             CheckEvent::LastEntry(entry) => {
                 topic.log.set_batch(entry.position, topic.context.formats.batch_size(&entry))
             }
             CheckEvent::Checked(results) => {
-                let (rules, mut changes) = (topic.policies.offload, Vec::new());
+                let rules = topic.policies.offload;
+                let mut changes = Vec::new();
                 for (ledger, result) in results {
                     // One ledger that was trimmed during the check would fail the whole change.
                     let lag_ms = topic.log.ledgers().and_then(|it| it.deletion_lag_ms(ledger, &rules));

@@ -76,9 +76,11 @@ impl Releases {
     /// Ends a round of object checks. Returns why bookie copies are still kept if that reason has changed, or
     /// `Some(None)` if no reason remains.
     pub(super) fn finished(&mut self, now_ms: u64) -> Option<Option<String>> {
-        (self.checking, self.gather_until_ms) = (None, now_ms + GATHER_MS);
+        self.checking = None;
+        self.gather_until_ms = now_ms + GATHER_MS;
         if self.waiting.is_empty() {
-            (self.failures, self.not_before_ms) = (0, 0);
+            self.failures = 0;
+            self.not_before_ms = 0;
         } else {
             self.not_before_ms = now_ms + BACKOFF.bound(self.failures).as_millis() as u64;
             self.failures += 1;
@@ -156,7 +158,8 @@ mod tests {
 
     #[test]
     fn only_consecutive_misses_lead_to_giving_an_object_up() {
-        let (mut releases, ledger) = (Releases::default(), LedgerId(1));
+        let mut releases = Releases::default();
+        let ledger = LedgerId(1);
         let failed =
             || Err(ObjectError::Blob(BlobError::Failed { key: "k".into(), reason: "timeout".into() }));
         for _ in 0..2 {

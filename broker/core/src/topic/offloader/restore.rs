@@ -67,14 +67,17 @@ pub(crate) async fn run(
     });
     let mut ledger = open(own).await.map_err(failed)?;
     let state = find(&ledger, Some(key::RESTORED)).ok_or(TopicError::NotReady)?;
-    let (end, view, factory) = (ledger.end_position(), find(&ledger, None), ledger.side_factory());
+    let end = ledger.end_position();
+    let view = find(&ledger, None);
+    let factory = ledger.side_factory();
     attach(&tier, state, (ledger.next_index(), end), cursors).await?;
     let objects = Some(Box::new(ObjectChange::Remove(vec![state.object.attempt])));
     let mut change = SideChange { objects, ..SideChange::default() };
     if let Some(view) = view {
         change.add = Some(copy_view(&tier, view, factory).await?);
     }
-    let (awaited, mut outputs) = (ledger.change_side(change), Vec::new());
+    let awaited = ledger.change_side(change);
+    let mut outputs = Vec::new();
     loop {
         queue.1.notified().await;
         let arrived = std::mem::take(&mut *queue.0.lock());
@@ -132,7 +135,8 @@ async fn attach(
 async fn copy_view(tier: &Tier, mut from: Target, ledgers: SideFactory) -> Result<FinishedSide, TopicError> {
     let footer = tier.reader.footer(from).await.map_err(failed)?;
     let view = footer.attributes.derived.view.clone().ok_or_else(|| corrupt("the object holds no view"))?;
-    let (mut writer, mut next) = (ledgers.create().await.map_err(failed)?, EntryId(0));
+    let mut writer = ledgers.create().await.map_err(failed)?;
+    let mut next = EntryId(0);
     from.entries = footer.entries;
     while next.0 < from.entries {
         let read = tier.reader.read(from, next..=EntryId(from.entries - 1), READ_BYTES, Vec::new(), |it| it);

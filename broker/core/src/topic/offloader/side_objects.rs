@@ -56,7 +56,8 @@ fn listed(topic: &mut TopicState, kind: Option<LedgerId>) -> Option<SideObject> 
 
 /// When the copy of the view should be replaced or deleted, in milliseconds since 1970.
 fn view_due_ms(topic: &mut TopicState) -> Option<u64> {
-    let (copy, first) = (listed(topic, None), topic.log.first_position());
+    let copy = listed(topic, None);
+    let first = topic.log.first_position();
     if copy.as_ref().map(|it| it.ledger) == topic.compacted.as_ref().map(|view| view.ledger) {
         return None;
     }
@@ -100,8 +101,11 @@ impl SideObjects {
     }
 
     pub(super) fn finished(&mut self, topic: &mut TopicState, result: Result<(), OffloadError>) {
-        (self.running, self.is_checked, topic.is_copying_view) = (None, result.is_ok(), false);
-        (self.failures, self.not_before_ms) = (if result.is_ok() { 0 } else { self.failures + 1 }, 0);
+        self.running = None;
+        self.is_checked = result.is_ok();
+        topic.is_copying_view = false;
+        self.failures = if result.is_ok() { 0 } else { self.failures + 1 };
+        self.not_before_ms = 0;
         self.failure = result.err().map(|error| {
             tracing::warn!(topic = %topic.name, %error, "cannot copy the topic's start, schemas or compacted view to the object store");
             self.not_before_ms = topic.wall_ms() + RETRY.bound(self.failures - 1).as_millis() as u64;
@@ -128,7 +132,8 @@ pub(super) struct Copier {
 impl Copier {
     /// `None` if the topic cannot have side objects.
     pub(super) fn new(topic: &mut TopicState) -> Option<Self> {
-        let (context, id) = (topic.context.clone(), topic.log.topic_id());
+        let context = topic.context.clone();
+        let id = topic.log.topic_id();
         let tier = context.tier.clone().filter(|_| context.level.allows(Level::EXTENDED_STATE))?;
         let epoch = OwnerEpoch(topic.log.ledgers()?.owner_epoch());
         let latest_store = topic.log.ledgers()?.latest_store().unwrap_or_default();
@@ -190,9 +195,12 @@ impl Copier {
         let state = self.ask(|topic| {
             (topic.log.ledgers().map(|it| it.side_objects().to_vec()), topic.compacted.is_some())
         });
-        let ((objects, has_view), mut unusable) = (state.await?, Vec::new());
+        let (objects, has_view) = state.await?;
+        let mut unusable = Vec::new();
         for side in objects.unwrap_or_default() {
-            let (topic, ledger, closed) = (self.id, side.ledger, LedgerTotals { entries: 0, length: 0 });
+            let topic = self.id;
+            let ledger = side.ledger;
+            let closed = LedgerTotals { entries: 0, length: 0 };
             let is_unusable = match side.offload.object() {
                 Some(&object) if has_view || side.kind().is_some() => {
                     asks_store
@@ -248,12 +256,14 @@ impl Copier {
 
     async fn copy_view(&self) -> Result<(), OffloadError> {
         let found = self.ask(|topic| {
-            let (reader, ledger) = (topic.view_reader()?, topic.log.ledgers()?);
+            let reader = topic.view_reader()?;
+            let ledger = topic.log.ledgers()?;
             let side = ledger.side_ledgers().iter().find(|side| side.ledger.id == reader.view.ledger)?;
             Some((reader, side.clone(), ledger.last_stamp_ms()))
         });
         let Some((reader, side, last_stamp_ms)) = found.await? else { return Ok(()) };
-        let (ledger, horizon) = (side.ledger.id, reader.view.summary.horizon);
+        let ledger = side.ledger.id;
+        let horizon = reader.view.summary.horizon;
         let end_index = self.topic.ask(move |topic, reply| bounds::index_of(topic, horizon, reply)).await;
         let end_index = end_index.map_err(|error| OffloadError::Source(horizon.ledger, error.to_string()))?;
         // The view may be newer than the last copy of the schemas.

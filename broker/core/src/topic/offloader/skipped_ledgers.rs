@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn a_ledger_is_skipped_for_a_growing_time_until_it_is_offloaded_or_requested() {
-        let (mut skipped, bad) = (SkippedLedgers::default(), LedgerId(7));
+        let mut skipped = SkippedLedgers::default();
+        let bad = LedgerId(7);
         assert_eq!((skipped.until_ms(bad), skipped.wait(None)), (None, None));
         let pauses: Vec<_> = (0..12).map(|_| skipped.failed(bad, "corrupt".into(), 100) / 1000).collect();
         assert_eq!(pauses, [5, 10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);

@@ -26,7 +26,8 @@ pub(super) enum Step {
 
 /// A number that changes when messages are hidden, which the topic record does not show.
 pub(super) fn mark(topic: &TopicState) -> u64 {
-    let (start, deleted) = (topic.start, topic.batches.as_ref().map_or(0, |index| index.truncated.0));
+    let start = topic.start;
+    let deleted = topic.batches.as_ref().map_or(0, |index| index.truncated.0);
     [start.log.ledger.0.rotate_left(32), start.log.entry.0, start.index]
         .into_iter()
         .fold(deleted, u64::wrapping_add)
@@ -39,13 +40,17 @@ pub(super) fn next(
     copy: Option<&SideObject>,
     had_ledgers: bool,
 ) -> Option<(u64, Step)> {
-    let (now_ms, hidden) = (topic.wall_ms(), topic.start);
+    let now_ms = topic.wall_ms();
+    let hidden = topic.start;
     let (deleted_index, deleted) = topic.batches.as_ref().map_or((0, START), |index| index.truncated);
     let ledger = topic.log.ledgers()?;
-    let (first, first_index) = (ledger.first_position(), ledger.stored_indexes().start);
-    let (mut view, mut index) = (hidden.view, hidden.index);
+    let first = ledger.first_position();
+    let first_index = ledger.stored_indexes().start;
+    let mut view = hidden.view;
+    let mut index = hidden.index;
     if topic.compacted.is_none() {
-        (view, index) = (view.max(first), index.max(first_index));
+        view = view.max(first);
+        index = index.max(first_index);
     }
     let log = hidden.log.max(first);
     let start = Start { log: log.into(), view: view.into(), index, deleted: deleted.into(), deleted_index };

@@ -67,7 +67,8 @@ struct Fixture {
 impl Fixture {
     /// A core with an object store, two entries per ledger and unlimited retention.
     async fn new() -> Self {
-        let (cluster, blobs) = (TestCluster::new(1), SimBlobs::new(Faults::default()));
+        let cluster = TestCluster::new(1);
+        let blobs = SimBlobs::new(Faults::default());
         let mut deps = cluster.deps().await;
         let offload = geminga_offload::Config { deletion_lag_s: 0, ..Default::default() };
         let store = Arc::new(blobs.clone());
@@ -103,7 +104,8 @@ impl Fixture {
             gap: 0,
         };
         ledger.append(batch_sizes.iter().map(entry).collect()).unwrap();
-        let (closed, mut outputs) = (ledger.close(), Vec::new());
+        let closed = ledger.close();
+        let mut outputs = Vec::new();
         while !outputs
             .iter()
             .any(|output| matches!(output, Output::RecordChanged { token, .. } if *token == closed))
@@ -162,8 +164,11 @@ async fn wait_for_remaining(topic: &TopicHandle, ledgers: &[LedgerId], count: us
 #[tokio::test]
 async fn an_unreadable_ledger_is_reported_and_delays_no_other() {
     let fixture = Fixture::new().await;
-    let (ledgers, bookies) = (fixture.fill(&[1; 8]).await, &fixture.cluster.bookies);
-    let (bookie, bad, end) = (bookies.refs().remove(0).id, ledgers[1], ledgers[3].next());
+    let ledgers = fixture.fill(&[1; 8]).await;
+    let bookies = &fixture.cluster.bookies;
+    let bookie = bookies.refs().remove(0).id;
+    let bad = ledgers[1];
+    let end = ledgers[3].next();
     let intact = bookies.with_store(&bookie, |store| store.clone()).unwrap();
     bookies.with_store(&bookie, |store| store.damage(bad, EntryId(1)));
     let topic = fixture.open().await;
@@ -184,7 +189,8 @@ async fn an_unreadable_ledger_is_reported_and_delays_no_other() {
 #[tokio::test]
 async fn the_status_shows_progress_and_the_wait_reason() {
     let fixture = Fixture::new().await;
-    let (ledgers, bookies) = (fixture.fill(&[1; 8]).await, &fixture.cluster.bookies);
+    let ledgers = fixture.fill(&[1; 8]).await;
+    let bookies = &fixture.cluster.bookies;
     let bad = ledgers[1];
     bookies.with_store(&bookies.refs()[0].id, |store| store.damage(bad, EntryId(1)));
     let topic = fixture.open().await;

@@ -43,7 +43,8 @@ pub(super) fn describe(error: &OffloadError) -> String {
 
 impl Uploads {
     pub(super) fn succeeded(&mut self, first: LedgerId, last: LedgerId, now_ms: u64) {
-        (self.store_failures, self.store_failure) = (0, None);
+        self.store_failures = 0;
+        self.store_failure = None;
         self.skipped.retain(|ledger| !(first..=last).contains(&ledger));
         self.last_ledger = Some(last);
         self.last_success_ms = now_ms;
@@ -54,7 +55,8 @@ impl Uploads {
         self.last_failure_ms = now_ms;
         if let Some(ledger) = error.ledger() {
             // The object store has answered, so uploads of other ledgers can continue.
-            (self.store_failures, self.store_failure) = (0, None);
+            self.store_failures = 0;
+            self.store_failure = None;
             let pause_ms = self.skipped.failed(ledger, error.to_string(), now_ms);
             self.not_before_ms = now_ms + (LEDGER_PAUSE_MS * self.skipped.count()).min(LEDGER_PAUSE_MAX_MS);
             return pause_ms;

@@ -80,11 +80,12 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
     }
     let gap = copied_at.map_or(0, |it| it.index - it.after);
     let NewBatch { kind, payload, messages, max_time_ms, sequence, .. } = batch;
-    let (index, now) = (original.unwrap_or(next_index + gap), topic.mono());
+    let index = original.unwrap_or(next_index + gap);
+    let now = topic.mono();
     let amount = Amount { messages: messages.into(), bytes: payload.len() as u64 };
     producer.traffic.add([amount.messages, amount.bytes, 0], now);
-    let (mut run, sequence) =
-        (Run::new(key, producer.spec.sink.clone(), 1, now), sequence.filter(|_| original.is_none()));
+    let mut run = Run::new(key, producer.spec.sink.clone(), 1, now);
+    let sequence = sequence.filter(|_| original.is_none());
     if original.is_none() {
         producer.pending += 1;
         run.sends.push(SequenceIds { first: index, highest: None });
@@ -97,8 +98,8 @@ pub(in crate::topic) fn append_batch(publisher: &mut Publisher, topic: &mut Topi
         batches.producers.accept(sequence, messages, index);
     }
     publisher.count(topic, amount, now);
-    (run.batch, run.permit) =
-        (Some(PendingBatch { index, position: None, messages, max_time_ms, sequence, reply }), Some(permit));
+    run.batch = Some(PendingBatch { index, position: None, messages, max_time_ms, sequence, reply });
+    run.permit = Some(permit);
     publisher.pending.push(run, topic);
     publisher.finish_answered_runs(topic);
 }
@@ -128,7 +129,8 @@ fn check(
         return Err(BatchRefusal::DelayTooLong(max_ms));
     }
     let open = || {
-        let (buffer, sequence) = (topic.transactions.as_ref()?, batch.sequence?);
+        let buffer = topic.transactions.as_ref()?;
+        let sequence = batch.sequence?;
         let id = buffer.of_producer(sequence.producer)?.id;
         (ProducerTransaction::of(id)?.epoch == sequence.epoch && buffer.check_write(id, role).is_ok())
             .then_some(id)

@@ -19,7 +19,8 @@ pub(super) fn queue(
     mut run: Run,
     entries: Vec<NewEntry>,
 ) -> Run {
-    let (mut group, mut key) = (Vec::new(), None);
+    let mut group = Vec::new();
+    let mut key = None;
     for entry in entries {
         let own = key_of(topic, &entry);
         if own != key && !group.is_empty() {
@@ -36,7 +37,8 @@ pub(super) fn queue(
 }
 
 fn key_of(topic: &TopicState, entry: &NewEntry) -> Option<String> {
-    let (formats, payload) = (&topic.context.formats, entry.payload.clone().into_bytes());
+    let formats = &topic.context.formats;
+    let payload = entry.payload.clone().into_bytes();
     let producer = || formats.producer_of_new(&payload).filter(|name| !is_replicator(name));
     formats.source(Kind::Messages, &payload).map(|(key, _)| key).or_else(producer)
 }

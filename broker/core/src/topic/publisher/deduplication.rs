@@ -80,7 +80,8 @@ impl Deduplication {
             None => (Phase::Starting, (Sequences::default(), topic.log.end())),
         };
         topic.deduplication_hold = Some(position);
-        let (saved_ms, waiting) = (topic.wall_ms(), Vec::new());
+        let saved_ms = topic.wall_ms();
+        let waiting = Vec::new();
         Box::new(Self {
             sequences,
             phase,
@@ -116,7 +117,8 @@ impl Deduplication {
         self.unsaved.0 += entries;
         if let Some((name, progress)) = progress {
             let producer = self.sequences.producer(name);
-            (producer.stored, producer.used_ms) = (progress, now_ms);
+            producer.stored = progress;
+            producer.used_ms = now_ms;
         }
     }
 
@@ -144,7 +146,8 @@ impl Deduplication {
         if self.phase.is_reading() {
             return self.recover(topic, &store.resume);
         }
-        let (position, resume) = (topic.log.end(), store.resume.clone());
+        let position = topic.log.end();
+        let resume = store.resume.clone();
         let write = self.save(topic, store, producers);
         self.work = Some(topic.spawn_guarded(format!("deduplication of {}", topic.name), async move {
             let result = write.await;
@@ -169,7 +172,9 @@ impl Deduplication {
         producers: &Producers,
     ) -> impl Future<Output = Result<(), WriteError>> + use<> {
         let connected: HashSet<&str> = producers.iter().map(|producer| &*producer.name).collect();
-        (self.position, self.unsaved, self.saved_ms) = (topic.log.end(), (0, 0), topic.wall_ms());
+        self.position = topic.log.end();
+        self.unsaved = (0, 0);
+        self.saved_ms = topic.wall_ms();
         store.write(
             topic,
             self.sequences.snapshot(self.position, self.saved_ms, |name| connected.contains(name)),
@@ -185,7 +190,9 @@ impl Deduplication {
         self.work = None;
         match result {
             Ok(()) => {
-                (topic.deduplication_hold, topic.trim_due, self.phase) = (Some(position), true, Phase::Ready);
+                topic.deduplication_hold = Some(position);
+                topic.trim_due = true;
+                self.phase = Phase::Ready;
                 self.release_producers(&Ok(()));
             }
             Err(WriteError::Busy) => {
@@ -198,7 +205,8 @@ impl Deduplication {
 
     fn recover(&mut self, topic: &TopicState, resume: &Resume<Publisher>) {
         let scan = LogScan::new(topic.resume.clone(), self.position, topic.log.end());
-        let (replay, resume) = (replay(self.sequences.clone(), scan, topic.context.clone()), resume.clone());
+        let replay = replay(self.sequences.clone(), scan, topic.context.clone());
+        let resume = resume.clone();
         self.work = Some(topic.spawn_guarded(format!("deduplication of {}", topic.name), async move {
             let result = replay.await;
             resume.run(|publisher, topic| {
@@ -238,7 +246,8 @@ async fn replay(
             return Ok((sequences, count));
         }
         count += entries.len() as u64;
-        let (bytes, formats) = (context.formats.unpacked_bytes(&entries), context.formats.clone());
+        let bytes = context.formats.unpacked_bytes(&entries);
+        let formats = context.formats.clone();
         let applied =
             context.background.blocking_if_large(bytes, move || apply(sequences, &entries, &formats));
         sequences = applied.await.map_err(|_| TopicError::NotReady)?;
@@ -259,7 +268,8 @@ fn apply(mut sequences: Sequences, entries: &[ReadEntry], formats: &EntryFormats
             continue;
         };
         let producer = sequences.producer(&name.into());
-        let (header, payload) = (&entry.entry.header, &entry.entry.payload);
+        let header = &entry.entry.header;
+        let payload = &entry.entry.payload;
         let messages = header.messages;
         // The remainder of a batch may be one message, and declares an earlier id.
         let hides_ids = messages > 1 || Some(sequence) <= producer.stored.last();

@@ -366,7 +366,9 @@ impl Publisher {
         }
         producer.pending += entries.len();
         producer.stopped = rejection.as_ref().is_some_and(|rejection| rejection.closes_producer);
-        let (mut messages, mut bytes, mut chunks) = (0, 0, 0);
+        let mut messages = 0;
+        let mut bytes = 0;
+        let mut chunks = 0;
         for entry in &entries {
             messages += u64::from(entry.messages);
             bytes += entry.payload.len() as u64;
@@ -388,7 +390,8 @@ impl Publisher {
             Some(name) if is_replicator(&name) => copies::queue(self, topic, run, entries),
             name => self.queue(topic, run, name, entries),
         };
-        (last.rejection, last.permit) = (rejection, Some(permit));
+        last.rejection = rejection;
+        last.permit = Some(permit);
         self.pending.push(last, topic);
         self.finish_answered_runs(topic);
     }
@@ -466,7 +469,8 @@ impl Publisher {
         self.counters.entries += self.appends.len() as u64;
         self.counters.last_publish_ms = topic.wall_ms();
         if topic.name.is_persistent() {
-            let (sizes, now) = (self.appends.iter().map(|append| append.payload.len()), topic.mono());
+            let sizes = self.appends.iter().map(|append| append.payload.len());
+            let now = topic.mono();
             topic.storage_meter.appended(sizes, now);
         }
         self.appends_messages = 0;

@@ -79,7 +79,8 @@ impl Run {
     }
 
     fn record_latency(&self, topic: &mut TopicState) {
-        let (now, entries) = (topic.mono(), self.sends.len() as u64);
+        let now = topic.mono();
+        let entries = self.sends.len() as u64;
         let latency = now.saturating_sub(self.received);
         topic.context.publish_latency.observe(latency);
         topic.context.metrics.publishes.observe(latency, entries);

@@ -147,7 +147,8 @@ impl Producers {
             AccessMode::Exclusive | AccessMode::WaitForExclusive if is_unused => self.claim(spec),
             AccessMode::Exclusive => Verdict::Fenced,
             AccessMode::WaitForExclusive => {
-                let (key, name) = (self.new_key(), spec.name.clone());
+                let key = self.new_key();
+                let name = spec.name.clone();
                 self.waiting.push_back((key, spec));
                 Verdict::Admitted(Admitted {
                     key,
@@ -331,7 +332,8 @@ mod tests {
         let mut producers = Producers::default();
         let first = producers.admit(spec("a", AccessMode::WaitForExclusive), NOW);
         let Verdict::Exclusive(a, 0) = first else { panic!("the topic is free") };
-        let (b, c) = (enqueue(&mut producers, "b"), enqueue(&mut producers, "c"));
+        let b = enqueue(&mut producers, "b");
+        let c = enqueue(&mut producers, "c");
         assert!(matches!(producers.admit(spec("d", AccessMode::Shared), NOW), Verdict::Busy));
         assert!(matches!(producers.admit(spec("e", AccessMode::Exclusive), NOW), Verdict::Fenced));
         assert!(matches!(producers.admit(spec("a", AccessMode::WaitForExclusive), NOW), Verdict::RetryLater));

@@ -21,7 +21,8 @@ pub(in crate::topic) fn publish_allowed(publisher: &mut Publisher, topic: &mut T
     }
     let Publish { producer, transaction, entries, mut rejection, permit } = publish;
     let Some(sender) = publisher.producers.get_mut(producer) else { return };
-    let (sink, is_replicator) = (sender.spec.sink.clone(), is_replicator(&sender.name));
+    let sink = sender.spec.sink.clone();
+    let is_replicator = is_replicator(&sender.name);
     let mut allowed = Vec::new();
     for entry in entries {
         let Some(reason) = not_open.clone().or_else(|| refusal(topic, &entry)) else {
@@ -29,7 +30,8 @@ pub(in crate::topic) fn publish_allowed(publisher: &mut Publisher, topic: &mut T
             continue;
         };
         let mut refused = sink.rejection(entry.ids, &reason).unwrap_or_else(|| {
-            let (sink, ids) = (sink.clone(), entry.ids);
+            let sink = sink.clone();
+            let ids = entry.ids;
             Rejection { closes_producer: true, respond: Box::new(move || sink.failed(&[ids], &reason)) }
         });
         // A replicator repeats a refused copy, so no later one may overtake it.
@@ -39,7 +41,8 @@ pub(in crate::topic) fn publish_allowed(publisher: &mut Publisher, topic: &mut T
             break;
         }
         // The last group holds the permit for all of them, because it is answered last.
-        let (transaction, entries) = (transaction.clone(), std::mem::take(&mut allowed));
+        let transaction = transaction.clone();
+        let entries = std::mem::take(&mut allowed);
         publisher.publish(
             topic,
             Publish { producer, transaction, entries, rejection: Some(refused), permit: permit.empty() },

@@ -149,10 +149,12 @@ impl WriteGrant for Room {
 
 impl ConsumerSink for Feed {
     fn deliver(&self, _: DeliveryInfo, entries: &mut dyn Iterator<Item = DeliveredEntry<'_>>) {
-        let (mut state, mut bytes) = (self.state.lock(), 0);
+        let mut state = self.state.lock();
+        let mut bytes = 0;
         for DeliveredEntry { position, payload, header, .. } in entries {
             bytes += payload.len() + ENTRY_OVERHEAD;
-            let (payload, messages) = (payload.clone(), header.messages);
+            let payload = payload.clone();
+            let messages = header.messages;
             state.entries.push_back(Outgoing::Entry { position, payload, messages });
         }
         state.unconfirmed += bytes;

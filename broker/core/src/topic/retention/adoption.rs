@@ -16,7 +16,9 @@ pub(super) fn is_needed(topic: &TopicState) -> bool {
 /// Lets the format of the first or last entry adopt the topic. The reply says whether it did.
 pub(super) fn check(topic: &TopicState, reply: Reply<bool>) {
     let ends = topic.log.previous_position(topic.log.end()).map(|last| [last, topic.log.first_position()]);
-    let (context, name, resume) = (topic.context.clone(), topic.name.clone(), topic.resume.clone());
+    let context = topic.context.clone();
+    let name = topic.name.clone();
+    let resume = topic.resume.clone();
     let check = async move {
         for at in ends.into_iter().flatten() {
             let read = resume.ask(move |topic, reply| {

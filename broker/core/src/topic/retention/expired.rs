@@ -117,11 +117,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_search_that_fails_at_any_step_is_repeated() {
-        let (server, name) = (TestCluster::new(1).start(Default::default()).await, topic("t"));
+        let server = TestCluster::new(1).start(Default::default()).await;
+        let name = topic("t");
         let last = server.publish(&name, vec!["m".into(); 3]).await[2];
         let rule = Rule { before_ms: Some(u64::MAX), bytes: Some(1), covers_view: true };
         for failing in 0..4 {
-            let (handle, steps) = (server.admin.loaded_topic(&name).unwrap(), AtomicUsize::new(0));
+            let handle = server.admin.loaded_topic(&name).unwrap();
+            let steps = AtomicUsize::new(0);
             let topic = Resume::<()>::new(move |step| {
                 if steps.fetch_add(1, Relaxed) != failing {
                     handle.put(Message::Subscriptions(Box::new(|_, topic| step(&mut (), topic))));

@@ -86,7 +86,9 @@ impl StartMover {
     /// `old` is the rule that has just been replaced.
     pub(super) fn rule_changed(&mut self, old: Option<Rule>) {
         self.replaced = self.replaced.take().or(old.map(Box::new));
-        (self.oldest_ms, self.sized_at, self.not_before_ms) = (0, None, 0);
+        self.oldest_ms = 0;
+        self.sized_at = None;
+        self.not_before_ms = 0;
     }
 
     /// Whether a request that could see expired entries must wait.
@@ -126,20 +128,24 @@ impl StartMover {
             return topic.start_requests.drain(..).for_each(|reply| reply.send(Ok(())));
         };
         self.is_working = true;
-        let (limit, end, is_current) = (limit(topic, subs), topic.log.end(), replaced.is_none());
+        let limit = limit(topic, subs);
+        let end = topic.log.end();
+        let is_current = replaced.is_none();
         let done = resume.reply(move |retention, topic, found: Result<Found, TopicError>| {
             let this = &mut retention.start;
             match found {
                 Ok(found) => {
                     if is_current && this.replaced.is_none() {
                         this.sized_at = (found.position < limit).then_some(end);
-                        (this.oldest_ms, this.not_before_ms) = (found.time_ms, topic.wall_ms() + PAUSE_MS);
+                        this.oldest_ms = found.time_ms;
+                        this.not_before_ms = topic.wall_ms() + PAUSE_MS;
                     }
                     this.found = Some(Box::new((rule, found)));
                 }
                 Err(error) => {
                     tracing::warn!(topic = %topic.name, %error, "cannot find the expired messages; they stay readable for now");
-                    (this.is_working, this.not_before_ms) = (false, topic.wall_ms() + RETRY_MS);
+                    this.is_working = false;
+                    this.not_before_ms = topic.wall_ms() + RETRY_MS;
                 }
             }
         });
@@ -169,11 +175,13 @@ impl StartMover {
         let mut start = topic.start;
         // A subscription or a compaction may have started during the search.
         if found.position > limit(topic, subs) {
-            (self.oldest_ms, self.sized_at) = (0, None);
+            self.oldest_ms = 0;
+            self.sized_at = None;
         } else {
             start.log = start.log.max(found.position);
             if rule.covers_view && found.position > start.view {
-                (start.view, start.index) = (found.position, found.index);
+                start.view = found.position;
+                start.index = found.index;
             }
         }
         self.store(start, topic, subs, resume);

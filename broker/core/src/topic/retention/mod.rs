@@ -135,7 +135,8 @@ impl Retention {
             let expired = below.map_or(0, |below| expire_all(subs, topic, below));
             self.planner.expired(expired > 0, topic.wall_ms());
         }
-        let (mut actions, mut blocked) = (Vec::new(), None);
+        let mut actions = Vec::new();
+        let mut blocked = None;
         for _ in 0..ROUNDS_MAX {
             let mut view = self.view(topic, subs);
             self.awaits_ledgers = awaits_ledgers(topic, &mut view);
@@ -167,7 +168,8 @@ impl Retention {
     }
 
     fn view(&self, topic: &TopicState, subs: &Subscriptions) -> View {
-        let (log, now_ms) = (&topic.log, topic.wall_ms());
+        let log = &topic.log;
+        let now_ms = topic.wall_ms();
         let end = log.end();
         let oldest = subs.lowest_floor().map(|floor| log.settle(floor)).filter(|floor| *floor < end);
         let (floor, retention) = self.trim_limits(topic, subs);
@@ -224,7 +226,8 @@ impl Retention {
     /// Exempts all current entries from retention, and closes the open ledger so that it can be deleted.
     /// Once the returned reply has succeeded, it hides the entries, and then answers `reply`.
     pub(super) fn truncate(&mut self, topic: &mut TopicState, reply: Reply<()>) -> Reply<()> {
-        let (end, index) = (topic.log.end(), topic.log.ledgers().map_or(0, |it| it.stored_indexes().end));
+        let end = topic.log.end();
+        let index = topic.log.ledgers().map_or(0, |it| it.stored_indexes().end);
         self.truncated = Some(end);
         topic.log.roll_now();
         topic.trim_due = true;

@@ -16,7 +16,8 @@ pub(super) fn acknowledge(subs: &mut Subscriptions, topic: &TopicState, key: Con
     let Ack { cumulative, mut ids, properties, mut receipt } = ack;
     // If the consumer is unknown, the receipt is dropped, which fails it with `NotReady`.
     let Some(sub) = subs.by_consumer.get(&key).and_then(|name| subs.by_name.get_mut(name)) else { return };
-    let (old_floor, old_unacked) = (sub.acks.floor(), sub.dispatcher.unacked_messages());
+    let old_floor = sub.acks.floor();
+    let old_unacked = sub.dispatcher.unacked_messages();
     if !cumulative {
         if let Err(position) = filtering::translate_acks(sub, topic, key, &mut ids)
             && let Some(receipt) = receipt.take()
@@ -121,11 +122,13 @@ pub(super) fn expire(
     topic: &TopicState,
     below: Position,
 ) -> u64 {
-    let (old_floor, old_backlog) = (sub.acks.floor(), sub.acks.backlog(&topic.log));
+    let old_floor = sub.acks.floor();
+    let old_backlog = sub.acks.backlog(&topic.log);
     if !sub.acks.advance_floor(below, &topic.log) {
         return 0;
     }
-    let (expired, now) = (old_backlog.saturating_sub(sub.acks.backlog(&topic.log)), topic.now());
+    let expired = old_backlog.saturating_sub(sub.acks.backlog(&topic.log));
+    let now = topic.now();
     sub.counters.expired += expired;
     sub.counters.last_expired_ms = now.wall_ms;
     sub.traffic.add([0, 0, 0, 0, expired], now.mono);

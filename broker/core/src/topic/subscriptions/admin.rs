@@ -198,8 +198,10 @@ pub(in crate::topic) fn set_properties(
         sub.fenced = true;
         sub.dispatcher.set_fenced(true);
     }
-    let (incarnation, stored) = (sub.incarnation, replication::flag::added_to(properties.clone(), sub));
-    let (cursors, resume) = (subs.cursor_log(), subs.resume.clone());
+    let incarnation = sub.incarnation;
+    let stored = replication::flag::added_to(properties.clone(), sub);
+    let cursors = subs.cursor_log();
+    let resume = subs.resume.clone();
     topic.spawn(format!("properties of {name}"), async move {
         let result = cursors.update_properties(cursor, stored).await;
         resume.run(move |subs, _| {
@@ -239,7 +241,8 @@ pub(in crate::topic) fn peek(
     reply: Reply<Option<ReadEntry>>,
 ) {
     let Some(sub) = subs.get(name) else { return reply.send(Err(not_found(name))) };
-    let (mut from, mut left) = (sub.acks.floor(), nth.max(1));
+    let mut from = sub.acks.floor();
+    let mut left = nth.max(1);
     while let Some(run) = committed_run(sub, topic, from, left) {
         if run.entries >= left {
             let position = Position::new(run.first.ledger, EntryId(run.first.entry.0 + left - 1));
@@ -286,10 +289,12 @@ fn describe_later(
 
 /// Describes at least the first entry. It stops when the filter has unpacked as much as one read returns.
 fn describe(sub: &Subscription, topic: &TopicState, entries: &[ReadEntry]) -> Vec<BacklogEntry> {
-    let (filtering, mut bytes) = (sub.filtering.as_ref().filter(|it| it.drops_messages()), 0);
+    let filtering = sub.filtering.as_ref().filter(|it| it.drops_messages());
+    let mut bytes = 0;
     let describe = |read: &ReadEntry| {
         (bytes < BACKLOG_READ.bytes).then(|| {
-            let (position, messages) = (read.position, read.entry.header.messages);
+            let position = read.position;
+            let messages = read.entry.header.messages;
             bytes += filtering.map_or(0, |_| selectors::inspect(topic, read).1);
             let accepted = filtering.map_or(messages, |it| it.count(topic, read));
             let unacked = sub.acks.unacked_in_batch(position).map_or(accepted, |left| left.min(accepted));

@@ -115,7 +115,8 @@ fn subscribe_at(
     start: Position,
     reply: Attached,
 ) {
-    let (name, properties) = (spec.subscription.clone(), spec.properties.clone());
+    let name = spec.subscription.clone();
+    let properties = spec.properties.clone();
     if spec.durable {
         let image = CursorImage { properties, replicated: spec.replicated, ..new_cursor(topic, start) };
         let created = subs.resume.reply(|subs, topic, created| {
@@ -145,7 +146,8 @@ fn join(
     topic: &TopicState,
     spec: Box<ConsumerSpec>,
 ) -> Result<Attach<ConsumerKey>, TopicError> {
-    let (name, limits) = (spec.subscription.clone(), topic.policies.limits);
+    let name = spec.subscription.clone();
+    let limits = topic.policies.limits;
     let consumers = subs.consumer_count();
     let sub = subs.by_name.get_mut(&name).ok_or(TopicError::NotReady)?;
     if sub.is_durable() != spec.durable {
@@ -250,7 +252,9 @@ pub(super) fn create(
     }
     subs.creating.insert(name.clone(), Creating { start: image.acked.floor, replies: vec![reply] });
     topic.trim_due = true;
-    let (cursors, id, resume) = (subs.cursor_log(), topic.log.topic_id(), subs.resume.clone());
+    let cursors = subs.cursor_log();
+    let id = topic.log.topic_id();
+    let resume = subs.resume.clone();
     topic.spawn(format!("create subscription {name}"), async move {
         let result = cursors.create(id, name.clone(), image.clone()).await;
         resume.try_run(|subs, topic| created(subs, topic, name, image, result));
@@ -309,7 +313,8 @@ pub(super) fn delete(
     let Some(sub) = subs.by_name.get_mut(&name) else {
         return reply.send(Err(TopicError::SubscriptionNotFound(name.to_string())));
     };
-    (sub.fenced, sub.is_being_deleted) = (true, true);
+    sub.fenced = true;
+    sub.is_being_deleted = true;
     sub.dispatcher.set_fenced(true);
     for (key, consumer) in std::mem::take(&mut sub.consumers) {
         sub.dispatcher.remove_consumer(key, topic.wall_ms());
@@ -326,7 +331,8 @@ pub(super) fn delete(
     sub.writes.receipts.drain(..).for_each(|receipt| receipt.send(Ok(())));
     sub.writes.dirty_since = None;
     let incarnation = sub.incarnation;
-    let (cursors, resume) = (subs.cursor_log(), subs.resume.clone());
+    let cursors = subs.cursor_log();
+    let resume = subs.resume.clone();
     topic.spawn(format!("delete subscription {name}"), async move {
         let result = cursors.delete(cursor).await;
         resume.try_run(move |subs, topic| {

@@ -28,7 +28,8 @@ pub(in crate::topic) fn only_compacted(topic: &TopicState) -> &[Span] {
 
 /// Whether the compacted view has entries from `from` on that are trimmed or expired in the log.
 pub(in crate::topic) fn is_only_compacted(topic: &TopicState, from: Position) -> bool {
-    let (from, first) = (topic.positions(true).clamp(from), topic.positions(false).first());
+    let from = topic.positions(true).clamp(from);
+    let first = topic.positions(false).first();
     from < first && topic.compacted.as_ref().is_some_and(|view| view.summary.last() >= Some(from))
 }
 
@@ -74,7 +75,8 @@ fn read_view(
     reply: Reply<BrowsedEntries>,
 ) {
     let Some(reader) = topic.view_reader() else { return reply.send(Err(TopicError::NotReady)) };
-    let (until, view) = (topic.positions(false).first().min(range.end), reader.view.ledger);
+    let until = topic.positions(false).first().min(range.end);
+    let view = reader.view.ledger;
     let done = topic.resume.reply(move |(), topic, read: Result<Vec<(ReadEntry, _)>, _>| {
         let is_replaced = topic.compacted.as_ref().is_none_or(|current| current.ledger != view);
         // The ledger of a replaced view is deleted. The request is then repeated.
@@ -85,7 +87,8 @@ fn read_view(
             },
         ));
     });
-    let (context, name) = (topic.context.clone(), topic.name.clone());
+    let context = topic.context.clone();
+    let name = topic.name.clone();
     let read = async move {
         let block = reader.read(range.start).await.map_err(|error| TopicError::storage(&error))?;
         let wanted = block.into_iter().take_while(|entry| entry.read.position < until).take(entries_max);

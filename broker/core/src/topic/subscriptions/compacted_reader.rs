@@ -64,7 +64,10 @@ pub(super) fn read(
         load(sub, topic, resume, from);
         return None;
     };
-    let (log, mut next, mut bytes, mut result) = (topic.positions(true), from, 0, Vec::new());
+    let log = topic.positions(true);
+    let mut next = from;
+    let mut bytes = 0;
+    let mut result = Vec::new();
     let entries = &entries[entries.partition_point(|entry| entry.read.position < from)..];
     for CompactedEntry { read, kept } in entries.iter().take(limit.entries) {
         if bytes >= limit.bytes {
@@ -85,7 +88,8 @@ pub(super) fn read(
         if !kept.is_empty() {
             sub.acks.ack_batch(read.position, kept, read.entry.header.messages, &log);
         }
-        (next, bytes) = (log.next(read.position), bytes + read.entry.size());
+        next = log.next(read.position);
+        bytes = bytes + read.entry.size();
         result.push(read.clone());
     }
     if Some(next) > view.summary.last() {
@@ -93,17 +97,22 @@ pub(super) fn read(
         if next < view.summary.horizon && sub.is_durable() {
             return (next > from).then_some((result, next));
         }
-        (next, sub.compacted) = (log.settle(view.summary.horizon), None);
+        next = log.settle(view.summary.horizon);
+        sub.compacted = None;
     }
     Some((result, next))
 }
 
 fn load(sub: &mut Subscription, topic: &mut TopicState, resume: &Resume<Subscriptions>, from: Position) {
     let Some(reader) = topic.view_reader() else { return };
-    let (view, is_renumbered) = (reader.view.ledger, renumbers(sub));
+    let view = reader.view.ledger;
+    let is_renumbered = renumbers(sub);
     sub.compacted = Some(Block { view, from, is_renumbered, entries: None });
-    let (name, incarnation, resume) = (sub.name.clone(), sub.incarnation, resume.clone());
-    let (context, topic_name) = (topic.context.clone(), topic.name.clone());
+    let name = sub.name.clone();
+    let incarnation = sub.incarnation;
+    let resume = resume.clone();
+    let context = topic.context.clone();
+    let topic_name = topic.name.clone();
     topic.spawn(format!("compacted view of {}", topic.name), async move {
         let read = match read_native(&context, &topic_name, &reader, from).await {
             Ok(entries) if is_renumbered => renumber(&context, entries).await,
@@ -186,7 +195,8 @@ impl Subscriptions {
         if spec.is_none_or(|it| it.sink.acknowledges_partial_batches()) {
             return;
         }
-        let (count, undelivered) = (ack.ids.len(), sub.dispatcher.read_position()..view.summary.horizon);
+        let count = ack.ids.len();
+        let undelivered = sub.dispatcher.read_position()..view.summary.horizon;
         ack.ids.retain_mut(|id| match sub.renumbered.get(&id.position) {
             _ if id.ack_set.is_empty() => {
                 sub.renumbered.remove(&id.position);
@@ -194,7 +204,8 @@ impl Subscriptions {
             }
             Some(members) => {
                 let is_current = bits_in_use(&id.ack_set).max(id.batch_size) <= members.count();
-                (id.ack_set, id.batch_size) = (members.widen(&id.ack_set), members.batch_size);
+                id.ack_set = members.widen(&id.ack_set);
+                id.batch_size = members.batch_size;
                 is_current
             }
             None => !undelivered.contains(&id.position),

@@ -104,8 +104,11 @@ pub(super) fn advance(
     release_due(sub, topic.wall_ms());
     for cursor in sub.delays.runs.iter_mut().filter(|cursor| cursor.needs_block() && !cursor.is_loading) {
         cursor.is_loading = true;
-        let (name, incarnation) = (sub.name.clone(), sub.incarnation);
-        let (run, block, resume) = (cursor.run.clone(), cursor.next_block, resume.clone());
+        let name = sub.name.clone();
+        let incarnation = sub.incarnation;
+        let run = cursor.run.clone();
+        let block = cursor.next_block;
+        let resume = resume.clone();
         let Some(ledger) = topic.side_reader(run.id) else { continue };
         topic.spawn(format!("delay index of {}", topic.name), async move {
             let read = run.read(&ledger, block).await;
@@ -116,8 +119,9 @@ pub(super) fn advance(
                     if let Some(cursor) =
                         cursors.into_iter().find(|it| it.run.id == run.id && it.next_block == block)
                     {
-                        (cursor.entries, cursor.next_block, cursor.is_loading) =
-                            (entries.into(), block + 1, false);
+                        cursor.entries = entries.into();
+                        cursor.next_block = block + 1;
+                        cursor.is_loading = false;
                     }
                 }
                 Err(error) => delay_index::discard(topic, run.id, &error),
@@ -151,7 +155,8 @@ fn follow(sub: &mut Subscription, runs: &[Arc<Run>]) {
         dispatcher.rewind(first);
     }
     if runs.is_empty() {
-        (delays.skipped, delays.wake_ms) = (Holes::default(), None);
+        delays.skipped = Holes::default();
+        delays.wake_ms = None;
     } else {
         delays.skipped.subtract(&unlisted);
         delays.skipped.merge(&acks.acked().holes);

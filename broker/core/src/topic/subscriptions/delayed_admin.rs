@@ -93,7 +93,9 @@ pub(in crate::topic) fn list(
     let Some(scans) = scans.filter(|_| !topic.delay_index.is_loading()) else {
         return reply.send(Err(TopicError::NotReady));
     };
-    let (mut from, end, mut unlisted) = (sub.floor(topic), topic.log.end(), Vec::new());
+    let mut from = sub.floor(topic);
+    let end = topic.log.end();
+    let mut unlisted = Vec::new();
     let count = topic.log.entries_between(from, end).saturating_sub(skipped.count_between(from, end));
     if count > READ_MAX {
         return reply.send(Err(TopicError::Precondition(format!(
@@ -106,7 +108,9 @@ pub(in crate::topic) fn list(
         unlisted.extend(entries.map(|entry| Position::new(run.first.ledger, EntryId(entry))));
         from = topic.log.next(run.last());
     }
-    let (acks, resume, formats) = (sub.acks.clone(), topic.resume.clone(), topic.context.formats.clone());
+    let acks = sub.acks.clone();
+    let resume = topic.resume.clone();
+    let formats = topic.context.formats.clone();
     let mut listing = Listing { now_ms: topic.wall_ms(), limit, total: 0, first: BinaryHeap::new() };
     let collect = async move {
         for scan in scans {

@@ -233,7 +233,9 @@ impl Delivery {
             }
             sub.throttle.follow_publish_rate(|| published.rates(topic.mono()));
             sub.throttle.expire(|| topic.mono());
-            let (durable, cursors, resume) = (&mut subs.durable, &subs.cursors, &subs.resume);
+            let durable = &mut subs.durable;
+            let cursors = &subs.cursors;
+            let resume = &subs.resume;
             if !sub.consumers.is_empty() {
                 // A work queue grants its permits before the dispatcher runs, and delivers afterwards.
                 Turn { sub, topic, durable, cursors, resume }.run(self, false);
@@ -341,7 +343,8 @@ impl Dispatch<'_> {
 
     /// A seek can move a cursor to expired entries that only readers of the compacted view may still get.
     fn skip_hidden(&mut self) {
-        let (old_floor, log) = (self.sub.acks.floor(), self.sub.log(self.topic));
+        let old_floor = self.sub.acks.floor();
+        let log = self.sub.log(self.topic);
         if old_floor < log.start && self.sub.is_durable() && self.sub.acks.advance_floor(log.start, &log) {
             acks::after_change(self.sub, self.durable, self.topic, old_floor, self.topic.now());
         }
@@ -367,7 +370,8 @@ impl Dispatch<'_> {
     /// acknowledged entry if the acknowledgement state has reached its size limit. Earlier entries must still
     /// be delivered, because only their acknowledgements shrink that state.
     fn readable_end(&mut self) -> Position {
-        let (end, limit) = (self.topic.stable_end(), self.topic.context.config.ack_state_max.0 as usize);
+        let end = self.topic.stable_end();
+        let limit = self.topic.context.config.ack_state_max.0 as usize;
         // The gaps of a compacted view count as acknowledged, however little the consumer acknowledges.
         if self.sub.reads_compacted || !self.sub.ack_size.is_reached(&self.sub.acks, limit, self.topic.mono())
         {
@@ -414,7 +418,8 @@ impl Dispatch<'_> {
 
     /// The positions of `first` and of the runs after it, up to `entries_max` in total.
     fn scattered(&self, first: Run, end: Position, entries_max: usize) -> Vec<Position> {
-        let (mut positions, mut next) = (Vec::new(), Some(first));
+        let mut positions = Vec::new();
+        let mut next = Some(first);
         while let Some(run) = next {
             let entries = run.first.entry.0..=run.last().entry.0;
             positions.extend(entries.map(|entry| Position::new(run.first.ledger, EntryId(entry))));
@@ -635,7 +640,10 @@ impl Dispatch<'_> {
                 Some(source) => sub.dispatcher.set_writable(key, source.prefetch(prefetched)),
                 None => consumer.spec.sink.deliver(info, &mut delivered),
             }
-            let (mut messages, mut bytes, mut redelivered, mut chunks) = (0, 0, 0, 0);
+            let mut messages = 0;
+            let mut bytes = 0;
+            let mut redelivered = 0;
+            let mut chunks = 0;
             for assigned in run {
                 let meta = &shared.metas[assigned.index as usize];
                 messages += u64::from(meta.messages);

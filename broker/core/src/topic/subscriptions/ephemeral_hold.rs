@@ -37,7 +37,8 @@ impl EphemeralHold {
 
     /// The first entry to keep.
     pub(super) fn floor(&self, subs: &TrackedMap, topic: &TopicState) -> Option<Position> {
-        let (log, end) = (&topic.log, topic.log.end());
+        let log = &topic.log;
+        let end = topic.log.end();
         let is_near = |at: &Position| {
             log.entries_between(*at, end) <= BACKLOG_MAX.0 && log.size_between(*at, end) <= BACKLOG_MAX.1
         };

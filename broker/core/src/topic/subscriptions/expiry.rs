@@ -149,8 +149,10 @@ fn store(sub: &mut Subscription, cursors: &CursorLog, resume: &Resume<Subscripti
     properties.remove(IDLE_SINCE);
     properties.extend(sub.idle.since_ms.map(|since| (IDLE_SINCE.to_owned(), since.to_string())));
     sub.idle = IdleTime { stored_ms: sub.idle.since_ms, is_stale: false, is_writing: true, ..sub.idle };
-    let (cursors, resume, name, incarnation) =
-        (cursors.clone(), resume.clone(), sub.name.clone(), sub.incarnation);
+    let cursors = cursors.clone();
+    let resume = resume.clone();
+    let name = sub.name.clone();
+    let incarnation = sub.incarnation;
     topic.spawn(format!("idle time of {name}"), async move {
         let result = cursors.update_properties(cursor, properties).await;
         resume.run(move |subs, topic| {
@@ -158,7 +160,8 @@ fn store(sub: &mut Subscription, cursors: &CursorLog, resume: &Resume<Subscripti
             sub.idle.is_writing = false;
             if let Err(error) = result {
                 tracing::debug!(topic = %topic.name, subscription = %name, %error, "cannot store the idle time");
-                (sub.idle.is_stale, sub.idle.retry_at) = (true, Some(topic.mono() + RETRY));
+                sub.idle.is_stale = true;
+                sub.idle.retry_at = Some(topic.mono() + RETRY);
             }
         });
     });

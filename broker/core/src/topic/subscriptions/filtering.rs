@@ -59,7 +59,8 @@ impl Filtering {
         let earlier: Vec<_> = earlier.collect();
         if this.is_some() || !stored.is_empty() || !earlier.is_empty() {
             let this = this.get_or_insert_default();
-            (this.stored, this.earlier) = (stored, earlier);
+            this.stored = stored;
+            this.earlier = earlier;
         }
     }
 
@@ -91,7 +92,8 @@ impl Filtering {
 
     /// The number of an entry's messages that would be delivered.
     pub(super) fn count(&self, topic: &TopicState, read: &ReadEntry) -> u32 {
-        let ((location, _), mut count) = (selectors::inspect(topic, read), 0);
+        let (location, _) = selectors::inspect(topic, read);
+        let mut count = 0;
         let unpacked = topic.context.formats.unpack(read, &mut |_, message| {
             count += u32::from(self.accepts(read, message, location));
         });
@@ -100,7 +102,8 @@ impl Filtering {
 
     /// The entry with only its matching messages; `None` if there are none.
     fn select(&mut self, topic: &TopicState, read: &ReadEntry) -> Result<Option<ReadEntry>, Opaque> {
-        let (formats, (location, bytes)) = (&topic.context.formats, selectors::inspect(topic, read));
+        let formats = &topic.context.formats;
+        let (location, bytes) = selectors::inspect(topic, read);
         self.turn_bytes += bytes;
         self.matches.clear();
         formats.unpack(read, &mut |_, message| {
@@ -137,7 +140,8 @@ pub(super) fn check_syntax(spec: &ConsumerSpec) -> Result<(), TopicError> {
 
 /// Refuses a consumer that expects another filter than its subscription has. Returns the consumer's selector.
 pub(super) fn check_consumer(sub: &Subscription, spec: &ConsumerSpec) -> Result<Option<Filter>, TopicError> {
-    let (stored, selector) = (texts(&sub.properties), selectors::of_subscriber(spec));
+    let stored = texts(&sub.properties);
+    let selector = selectors::of_subscriber(spec);
     let peer = sub.consumers.values().next().filter(|_| spec.kind != SubscriptionType::Exclusive);
     let is_filtered = selector.is_some() || sub.filtering.as_ref().is_some_and(|it| !it.stored.is_empty());
     let problem = if texts(&spec.properties)
@@ -231,8 +235,10 @@ pub(super) fn prepare_change(
     topic: &TopicState,
     properties: &mut BTreeMap<String, String>,
 ) -> Result<bool, TopicError> {
-    let ([old_filter, old_selector], [filter, selector]) = (texts(&sub.properties), texts(properties));
-    let (keeps_filter, keeps_selector) = (old_filter == filter, old_selector == selector);
+    let [old_filter, old_selector] = texts(&sub.properties);
+    let [filter, selector] = texts(properties);
+    let keeps_filter = old_filter == filter;
+    let keeps_selector = old_selector == selector;
     if keeps_filter && keeps_selector {
         earlier_selectors::copy(&sub.properties, properties);
         return Ok(false);

@@ -46,7 +46,8 @@ pub struct Presence {
 impl Presence {
     /// Counts the messages and bytes that the client has read since its last report.
     pub fn report(&self, messages: u64, bytes: u64) {
-        let (name, client) = (self.name.clone(), self.client.clone());
+        let name = self.name.clone();
+        let client = self.client.clone();
         self.subscriptions.run(move |subs, topic| {
             let now = topic.now();
             // This also makes the topic look at the subscription's idle time.
@@ -63,7 +64,8 @@ impl Presence {
 
 impl Drop for Presence {
     fn drop(&mut self) {
-        let (name, client) = (self.name.clone(), self.client.id());
+        let name = self.name.clone();
+        let client = self.client.id();
         self.subscriptions.run(move |subs, topic| {
             let _starts_its_idle_time = subs.by_name.get_mut(&name);
             topic.offset_readers.remove(name, client);
@@ -103,7 +105,8 @@ impl IndexedCursor {
         &self,
         request: impl FnOnce(&mut Subscriptions, &mut TopicState, SubscriptionName, Reply<T>) + Send + 'static,
     ) -> Result<T, TopicError> {
-        let ((reply, answer), name) = (Reply::channel(), self.name.clone());
+        let (reply, answer) = Reply::channel();
+        let name = self.name.clone();
         self.handle.resume(Message::Subscriptions).run(|subs, topic| {
             if !topic.closing {
                 request(subs, topic, name, reply);
@@ -121,7 +124,8 @@ impl IndexedCursor {
     pub async fn progress(&self) -> Result<Option<CursorProgress>, TopicError> {
         let found = self.ask(|subs, topic, name, reply| {
             let Some(sub) = subs.get(&name) else { return reply.send(Ok(None)) };
-            let (floor, known) = (topic.log.clamp(sub.acks.floor()), bounds::known(topic));
+            let floor = topic.log.clamp(sub.acks.floor());
+            let known = bounds::known(topic);
             let mut words = (0..).step_by(64).zip(sub.acks.remaining(floor).unwrap_or_default());
             let first_unacked = words.find(|(_, word)| **word != 0);
             let nth = first_unacked.map_or(0, |(base, word)| base + u64::from(word.trailing_zeros()));

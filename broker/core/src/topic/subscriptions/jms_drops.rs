@@ -14,10 +14,13 @@ pub(super) fn has_jms_consumer(sub: &Subscription) -> bool {
 
 /// The caller must follow up on the acknowledgements.
 pub(super) fn apply(sub: &mut Subscription, topic: &TopicState, entries: &[ReadEntry]) {
-    let (now_ms, mut kept) = (topic.wall_ms(), Vec::new());
+    let now_ms = topic.wall_ms();
+    let mut kept = Vec::new();
     for read in entries {
-        let (position, batch_size, mut expired, mut dropped) =
-            (read.position, read.entry.header.messages, 0, 0);
+        let position = read.position;
+        let batch_size = read.entry.header.messages;
+        let mut expired = 0;
+        let mut dropped = 0;
         let queue = sub.filtering.as_ref().map(|it| &it.queue).filter(|it| it.drops_unselected());
         let location = queue.and_then(|_| selectors::inspect(topic, read).0);
         kept.clear();
@@ -26,7 +29,8 @@ pub(super) fn apply(sub: &mut Subscription, topic: &TopicState, entries: &[ReadE
             let is_kept = !is_expired && queue.is_none_or(|it| it.selects(message, location));
             kept.resize(nth as usize / 64 + 1, 0);
             kept[nth as usize / 64] |= u64::from(is_kept) << (nth % 64);
-            (expired, dropped) = (expired + u32::from(is_expired), dropped + u32::from(!is_kept));
+            expired = expired + u32::from(is_expired);
+            dropped = dropped + u32::from(!is_kept);
         });
         // Only a queue's consumers get the rest of a batch as a new one. The others acknowledge expired messages.
         let may_drop = dropped == batch_size || sub.filtering.as_ref().is_some_and(|it| !it.queue.is_empty());
@@ -34,7 +38,8 @@ pub(super) fn apply(sub: &mut Subscription, topic: &TopicState, entries: &[ReadE
             let ack_set = if dropped < batch_size { kept.clone() } else { Vec::new() };
             acks::acknowledge_one(sub, topic, &AckedId { position, batch_size, ack_set });
             if expired > 0 && sub.acks.is_acked(position) {
-                (sub.counters.expired, sub.counters.last_expired_ms) = (sub.counters.expired + 1, now_ms);
+                sub.counters.expired = sub.counters.expired + 1;
+                sub.counters.last_expired_ms = now_ms;
             }
         }
     }

@@ -73,7 +73,8 @@ pub(in crate::topic) fn probe(subs: &Subscriptions, topic: &mut TopicState, requ
 /// Probes the ledgers of the oldest `entries` of a backlog.
 fn probe_backlog(subs: &Subscriptions, topic: &mut TopicState, name: &SubscriptionName, entries: u64) {
     let Some(acks) = subs.get(name).map(|sub| &sub.acks) else { return };
-    let (floor, end) = (acks.floor(), topic.log.end());
+    let floor = acks.floor();
+    let end = topic.log.end();
     let aborted = topic.transactions.as_ref().map_or(0, |buffer| buffer.aborted().count_between(floor, end));
     if let Some(ledgers) = topic.log.ledgers() {
         ledgers.need_range(

@@ -15,7 +15,8 @@ use geminga_common::names::SubscriptionName;
 
 /// Starts a cursor write for each subscription that has waiting receipts or a change that is old enough.
 pub(super) fn persist_due(subs: &mut Subscriptions, topic: &TopicState) {
-    let (now, interval) = (topic.mono(), topic.policies.cursor_write_interval);
+    let now = topic.mono();
+    let interval = topic.policies.cursor_write_interval;
     let is_due = |sub: &Subscription| {
         let is_old = sub.writes.dirty_since.is_some_and(|since| now >= since + interval);
         is_old || !sub.writes.receipts.is_empty()
@@ -58,9 +59,12 @@ pub(super) fn persist(
         }
         return;
     };
-    let (ticket, floor) = (sub.writes.next_ticket, delta.floor);
+    let ticket = sub.writes.next_ticket;
+    let floor = delta.floor;
     sub.writes.next_ticket += 1;
-    let (resume, name, incarnation) = (resume.clone(), sub.name.clone(), sub.incarnation);
+    let resume = resume.clone();
+    let name = sub.name.clone();
+    let incarnation = sub.incarnation;
     let done = move |result| {
         resume.try_run(move |subs, topic| persisted(subs, topic, &name, incarnation, ticket, result));
     };

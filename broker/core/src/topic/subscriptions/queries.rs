@@ -151,7 +151,9 @@ fn read_state(sub: &Subscription, topic: &TopicState) -> ReadState {
 }
 
 pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> SubscriptionSnapshot {
-    let (floor, now, log) = (sub.floor(topic), topic.mono(), &topic.log);
+    let floor = sub.floor(topic);
+    let now = topic.mono();
+    let log = &topic.log;
     let (delayed, delay_index_bytes) = sub.dispatcher.delayed(topic.wall_ms());
     let (indexed, reader_bytes) = sub.delays.stats(&sub.acks);
     let [.., expired_recently] = sub.traffic.recent(now);

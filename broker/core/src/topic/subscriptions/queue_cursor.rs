@@ -64,7 +64,8 @@ impl QueueCursor {
         name: SubscriptionName,
         context: Arc<TopicContext>,
     ) -> Result<Self, TopicError> {
-        let ((reply, created), new_name) = (Reply::channel(), name.clone());
+        let (reply, created) = Reply::channel();
+        let new_name = name.clone();
         handle.resume(Message::Subscriptions).run(move |subs: &mut Subscriptions, topic| {
             // If this cursor was among the lost ones, starting at the end would skip its backlog.
             let lost = subs.by_name.get(LOST_CURSORS);
@@ -105,7 +106,8 @@ impl QueueCursor {
 
     /// The current state.
     pub async fn status(&self) -> Result<CursorStatus, TopicError> {
-        let ((reply, status), name) = (Reply::channel(), self.name.clone());
+        let (reply, status) = Reply::channel();
+        let name = self.name.clone();
         self.handle.resume(Message::Subscriptions).run(move |subs, topic| {
             let is_retained = topic.policies.keeps_entries() && topic.log.first_position() < topic.log.end();
             let is_shared = is_retained || subs.by_name.values().nth(1).is_some();
@@ -178,7 +180,8 @@ impl QueueCursor {
                 result => return result,
             }
         }
-        let ((reply, deleted), name) = (Reply::channel(), self.name.clone());
+        let (reply, deleted) = Reply::channel();
+        let name = self.name.clone();
         self.handle.resume(Message::Subscriptions).run(move |subs: &mut Subscriptions, topic| {
             if !topic.closing {
                 super::admin::delete(subs, topic, name, true, reply);
@@ -196,7 +199,8 @@ pub(super) fn next_read(
     topic: &mut TopicState,
     from: Position,
 ) -> Option<ReadOutcome> {
-    let (old_floor, from) = (sub.acks.floor(), from.max(sub.acks.floor()));
+    let old_floor = sub.acks.floor();
+    let from = from.max(sub.acks.floor());
     let run = committed_run(sub, topic, from, BACKLOG_READ.entries as u64);
     let skipped_to = run.as_ref().map_or(topic.stable_end(), |run| run.first);
     if topic.transactions.is_some() && from < skipped_to {

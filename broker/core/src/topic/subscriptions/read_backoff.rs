@@ -33,7 +33,8 @@ impl ReadBackoff {
         });
         let has_changed = outage.reason != reason;
         outage.reason = reason;
-        let (pause, since) = (outage.retries.next_delay(), now.saturating_sub(outage.since));
+        let pause = outage.retries.next_delay();
+        let since = now.saturating_sub(outage.since);
         self.retry_at = Some(now + pause);
         (outage.reminders.due(since) || has_changed).then_some((since, pause))
     }
@@ -67,12 +68,15 @@ mod tests {
     #[test]
     fn a_failing_read_is_retried_and_logged_at_growing_intervals() {
         let mut backoff = ReadBackoff::default();
-        let (mut now, mut tried, mut logged) = (Mono::ZERO, 0, 0);
+        let mut now = Mono::ZERO;
+        let mut tried = 0;
+        let mut logged = 0;
         while now < Mono::ZERO + Duration::from_secs(60) {
             assert!(backoff.may_read(now));
             assert_eq!(backoff.retry_at(), None, "no timer while the read is in progress");
             let log = backoff.failed("entry 1:2 cannot be read now".to_owned(), now);
-            (tried, logged) = (tried + 1, logged + u32::from(log.is_some()));
+            tried = tried + 1;
+            logged = logged + u32::from(log.is_some());
             let retry_at = backoff.retry_at().unwrap();
             assert!(retry_at > now && !backoff.may_read(now));
             assert_eq!(backoff.retry_at(), Some(retry_at), "asking early changes nothing");

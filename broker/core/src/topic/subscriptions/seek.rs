@@ -61,8 +61,9 @@ pub(in crate::topic) fn seek(
         });
     }
     let seek = Seek { name, incarnation: sub.incarnation, reply };
+    let log = topic.positions(true);
     // The next consumer may read the compacted view even if the last one did not.
-    let (log, reads_compacted) = (topic.positions(true), sub.reads_compacted);
+    let reads_compacted = sub.reads_compacted;
     let (position, ack_set) = match to {
         SeekTarget::Earliest => (log.first(), Vec::new()),
         SeekTarget::Latest => (topic.log.end(), Vec::new()),
@@ -93,7 +94,9 @@ fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position:
     sub.last_batch_read = None;
     sub.journal.reset();
     sub.dispatcher.reset(sub.acks.floor());
-    (sub.reading, sub.delays, sub.saved_counts) = (None, DelayReader::default(), Vec::new());
+    sub.reading = None;
+    sub.delays = DelayReader::default();
+    sub.saved_counts = Vec::new();
     // Unwritten acknowledgements are obsolete, and writes in progress precede the reset in the cursor log.
     sub.writes.dirty_since = None;
     // The receipts of the unwritten acknowledgements wait for the reset: until that is durable, a crash would
@@ -108,7 +111,8 @@ fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position:
     // Trimming must not pass the new position.
     subs.durable.resetting(cursor, floor);
     topic.trim_due = true;
-    let (cursors, resume) = (subs.cursor_log(), subs.resume.clone());
+    let cursors = subs.cursor_log();
+    let resume = subs.resume.clone();
     topic.spawn(format!("seek of {}", seek.name), async move {
         let mut result = cursors.reset(cursor, acked).await;
         if let Some(properties) = cleared.filter(|_| result.is_ok()) {

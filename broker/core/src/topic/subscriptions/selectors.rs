@@ -23,7 +23,8 @@ fn drops_rejected(spec: &ConsumerSpec) -> bool {
 /// The selector of a consumer of a JMS topic, which applies to its whole subscription. With `noLocal`, it also rejects
 /// the messages of the consumer's own connection.
 pub(super) fn of_subscriber(spec: &ConsumerSpec) -> Option<String> {
-    let (metadata, is_on) = (&spec.metadata, spec.metadata.get(JMS_FILTERING).is_some_and(|it| it == "true"));
+    let metadata = &spec.metadata;
+    let is_on = spec.metadata.get(JMS_FILTERING).is_some_and(|it| it == "true");
     let own_id = metadata.get("jms.filter.JMSConnectionID").filter(|id| is_on && !id.is_empty());
     let foreign = own_id
         .map(|id| format!("(JMSConnectionID IS NULL OR JMSConnectionID <> '{}')", id.replace('\'', "''")));
@@ -136,14 +137,16 @@ impl QueueSelectors {
         remaining: Option<&[u64]>,
         unclaimed: Option<&[u64]>,
     ) -> (usize, Result<(), Opaque>) {
-        let (first, size) = (self.shares.len(), read.entry.header.messages);
+        let first = self.shares.len();
+        let size = read.entry.header.messages;
         self.shares.resize(first + self.groups.len(), Share::Whole);
         if remaining.is_none() && self.groups.iter().all(|group| group.filter.is_none()) {
             return (0, Ok(()));
         }
         let (location, bytes) = inspect(topic, read);
         // For each 64 messages, one word for each group.
-        let (mut matches, groups) = (Vec::<u64>::new(), self.groups.len());
+        let mut matches = Vec::<u64>::new();
+        let groups = self.groups.len();
         let unpacked = topic.context.formats.unpack(read, &mut |nth, message| {
             let row = nth as usize / 64 * groups;
             matches.resize(row + groups, 0);
@@ -204,7 +207,8 @@ pub(super) fn translate(id: &mut AckedId, held: &Share, spec: &ConsumerSpec, top
         }
         Share::Part(members, _) => {
             let is_known = is_about(id, members, spec);
-            (id.ack_set, id.batch_size) = (members.widen(&id.ack_set), members.batch_size);
+            id.ack_set = members.widen(&id.ack_set);
+            id.batch_size = members.batch_size;
             is_known
         }
     }

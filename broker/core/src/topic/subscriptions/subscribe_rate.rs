@@ -29,7 +29,8 @@ impl SubscribeCounts {
         spec: &ConsumerSpec,
         now: Mono,
     ) -> Result<(), TopicError> {
-        let (max, seconds) = (rate.per_consumer, rate.period_seconds.max(1).unsigned_abs());
+        let max = rate.per_consumer;
+        let seconds = rate.period_seconds.max(1).unsigned_abs();
         if self.requests.is_empty() || now >= self.period_start + Duration::from_secs(seconds.into()) {
             *self = Self { period_start: now, requests: HashMap::new() };
         }

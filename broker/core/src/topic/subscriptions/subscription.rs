@@ -225,7 +225,8 @@ impl Subscription {
         cursor: Option<CursorId>,
         acked: Acked,
     ) -> Self {
-        let (kind, now) = (SubscriptionType::Exclusive, topic.mono());
+        let kind = SubscriptionType::Exclusive;
+        let now = topic.mono();
         let mut throttle = Throttle::default();
         throttle.configure(topic.policies.rates.of_subscription(&name), now);
         Self {
@@ -283,13 +284,15 @@ impl Subscription {
             self.saved_counts.retain(|(position, _)| !self.acks.is_acked(*position));
             self.dispatcher = new_dispatcher(topic, spec.kind, self.acks.floor());
             self.dispatcher.restore_redelivery_counts(&mut self.saved_counts);
-            (self.reading, self.delays) = (None, DelayReader::default());
+            self.reading = None;
+            self.delays = DelayReader::default();
         }
         if spec.kind != self.kind {
             let text = "Subscription is of different type: another type of consumer is connected";
             return Err(TopicError::ConsumerBusy(text));
         }
-        let (key, now) = (ConsumerKey(topic.context.next_id()), topic.now());
+        let key = ConsumerKey(topic.context.next_id());
+        let now = topic.now();
         let consumer = dispatch::ConsumerSpec {
             key,
             name: spec.name.clone(),

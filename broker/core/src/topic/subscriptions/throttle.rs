@@ -122,7 +122,8 @@ impl Throttle {
         if entries.len() <= 1 || !self.is_limited(outer) {
             return entries.len();
         }
-        let (allowed, mut total) = (self.allowance(outer, now()), Amount::default());
+        let allowed = self.allowance(outer, now());
+        let mut total = Amount::default();
         let fits = |read: &&ReadEntry| {
             total.messages += u64::from(read.entry.header.messages);
             total.bytes += read.entry.payload.len() as u64;

@@ -73,7 +73,8 @@ fn claim(
             "a cumulative acknowledgement needs one message id and an Exclusive or Failover subscription",
         ));
     }
-    let (mut entries, mut bytes) = (Vec::with_capacity(ids.len()), ENTRY_BYTES_MAX);
+    let mut entries = Vec::with_capacity(ids.len());
+    let mut bytes = ENTRY_BYTES_MAX;
     for AckedId { position, batch_size, ack_set } in ids {
         let words = ack_set.len().max(batch_size.div_ceil(64) as usize);
         bytes += ENTRY_BYTES_MAX + 8 * words;

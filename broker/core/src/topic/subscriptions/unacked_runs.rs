@@ -92,16 +92,19 @@ impl UnackedRuns {
         range: BacklogRange,
     ) -> Self {
         let (end, index) = range.before.unwrap_or((log.end(), 0));
-        let (mut found, mut from, limit) =
-            (UnackedRuns::default(), acks.floor(), range.entries.unwrap_or(u64::MAX));
+        let mut found = UnackedRuns::default();
+        let mut from = acks.floor();
+        let limit = range.entries.unwrap_or(u64::MAX);
         while let Some(run) = acks.next_unacked_run(from, end, limit - found.entries, log) {
-            let (mut run_last, mut entries) = (run.last(), run.entries);
+            let mut run_last = run.last();
+            let mut entries = run.entries;
             // The rest is one run, and the ledgers within it need not be in memory.
             if range.entries.is_none()
                 && acks.last_touched() < Some(run.first)
                 && let Some(last) = previous(end)
             {
-                (run_last, entries) = (last, log.entries_between(run.first, end));
+                run_last = last;
+                entries = log.entries_between(run.first, end);
             } else if !log.is_listed(run.first) {
                 return Self { is_cut: true, ..found };
             }

@@ -75,7 +75,8 @@ impl Transactions {
         request: Request,
         reply: Waiter,
     ) {
-        let (end, now_ms) = (topic.log.end(), topic.wall_ms());
+        let end = topic.log.end();
+        let now_ms = topic.wall_ms();
         match request {
             _ if topic.closing => reply.send(Err(TopicError::NotReady)),
             Request::Coordinator(request) => match &mut self.coordinator {
@@ -170,7 +171,8 @@ impl Transactions {
                 coordinator.decision_stored(number, topic.wall_ms())
             }
             coordinator::Effect::EndOn(name, id, outcome) => {
-                let (context, resume) = (topic.context.clone(), self.resume.clone());
+                let context = topic.context.clone();
+                let resume = self.resume.clone();
                 self.spawn(topic, async move {
                     jobs::send_decision(&context, name, id, outcome).await;
                     resume.run(move |this, topic| {
@@ -239,9 +241,11 @@ impl Transactions {
         if *self.poll_ms.get_or_insert(now_ms + POLL_MS) > now_ms {
             return;
         }
-        (self.poll_ms, self.is_polling) = (None, true);
-        let (context, resume, ids) =
-            (topic.context.clone(), self.resume.clone(), buffer.open().map(|it| it.id).collect());
+        self.poll_ms = None;
+        self.is_polling = true;
+        let context = topic.context.clone();
+        let resume = self.resume.clone();
+        let ids = buffer.open().map(|it| it.id).collect();
         let name = topic.name.clone();
         self.spawn(topic, async move {
             let finished = jobs::finished(&context, &name, ids).await;

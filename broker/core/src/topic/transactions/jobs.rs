@@ -53,7 +53,8 @@ pub(super) async fn finished(
 ) -> Vec<TransactionId> {
     let mut questions = Vec::new();
     for group in ids.chunk_by(|a, b| a.coordinator == b.coordinator) {
-        let (coordinator, numbers) = (group[0].coordinator, group.iter().map(|id| id.number).collect());
+        let coordinator = group[0].coordinator;
+        let numbers = group.iter().map(|id| id.number).collect();
         questions.push(async move {
             let request = Request::Coordinator(CoordinatorRequest::Finished(numbers));
             let answer = context.transactions().send(coordinator_topic(coordinator).ok()?, request).await;
@@ -73,8 +74,8 @@ pub(super) async fn scan(
     range: Range<Position>,
     wanted: Vec<TransactionId>,
 ) {
-    let (mut log, mut found) =
-        (LogScan::new(topic.clone(), range.start, range.end), BTreeMap::<_, Holes>::new());
+    let mut log = LogScan::new(topic.clone(), range.start, range.end);
+    let mut found = BTreeMap::<_, Holes>::new();
     loop {
         match log.next().await {
             Ok(entries) if entries.is_empty() => break,

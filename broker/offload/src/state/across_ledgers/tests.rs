@@ -124,7 +124,8 @@ enum Operation {
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
-    let (id, run) = (0_u64..3, 1_u64..6);
+    let id = 0_u64..3;
+    let run = 1_u64..6;
     prop_oneof![
         3 => (run.clone(), run.clone()).prop_map(|(from, to)| Operation::Prepare(from, to)),
         3 => (id.clone(), run.clone(), run.clone()).prop_map(|(id, from, to)| Operation::Commit(id, from, to)),
@@ -140,7 +141,8 @@ proptest! {
     fn garbage_is_exactly_the_unreferenced_attempts(
         operations in proptest::collection::vec(operation(), 0..60),
     ) {
-        let (mut chain, mut thrown) = (fresh(5), BTreeSet::new());
+        let mut chain = fresh(5);
+        let mut thrown = BTreeSet::new();
         let mut ever: Vec<(AttemptId, LedgerId)> = Vec::new();
         for operation in operations {
             // Commits and abandons target one of the most recent attempts.

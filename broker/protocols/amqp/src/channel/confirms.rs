@@ -80,7 +80,8 @@ impl Confirms {
         for (is_stored, count) in self.completed.drain(..) {
             let Some(last_tag) = &mut self.last_tag else { break };
             *last_tag += count;
-            let (delivery_tag, multiple) = (*last_tag, count > 1);
+            let delivery_tag = *last_tag;
+            let multiple = count > 1;
             if is_stored {
                 out.basic(channel, AMQPMethod::Ack(Ack { delivery_tag, multiple }));
             } else {

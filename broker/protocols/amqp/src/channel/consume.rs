@@ -83,8 +83,11 @@ pub(super) async fn consume(
     queue: &str,
     consume: &Consume,
 ) -> Result<String, Exception> {
-    let (no_ack, exclusive, arguments) = (consume.no_ack, consume.exclusive, arguments(&consume.arguments)?);
-    let (priority, timeout) = (priority(arguments.table())?, consumer_timeout(arguments.table())?);
+    let no_ack = consume.no_ack;
+    let exclusive = consume.exclusive;
+    let arguments = arguments(&consume.arguments)?;
+    let priority = priority(arguments.table())?;
+    let timeout = consumer_timeout(arguments.table())?;
     let tag = if consume.consumer_tag.is_empty() {
         names::generate("amq.ctag-")
     } else {
@@ -105,8 +108,9 @@ pub(super) async fn consume(
     let start = start(cx, &entry, arguments.table(), prefetch.limit, no_ack)?;
     let options = ConsumerOptions { exclusive, priority, credit, start };
     let consumer = cx.writer.call(cx.handle(&entry).consume(options, &cx.inbox, key)).await?;
-    let (queue, timeout, is_of_stream) =
-        (entry.declared.name.clone(), timeout.or(entry.parsed().consumer_timeout), start.is_some());
+    let queue = entry.declared.name.clone();
+    let timeout = timeout.or(entry.parsed().consumer_timeout);
+    let is_of_stream = start.is_some();
     let listed = presence::Consumer {
         tag: tag.clone(),
         queue: queue.clone(),

@@ -58,7 +58,8 @@ impl Content {
         }
         publish.exchange.clone_into(&mut self.exchange);
         publish.routing_key.clone_into(&mut self.routing_key);
-        (self.expected, self.mandatory) = (Expected::Header, publish.mandatory);
+        self.expected = Expected::Header;
+        self.mandatory = publish.mandatory;
         Ok(())
     }
 
@@ -73,7 +74,8 @@ impl Content {
         let Expected::Header = self.expected else {
             return Err(ReplyCode::UnexpectedFrame.with("unexpected content header"));
         };
-        let (mut parsed, mut rewritten) = (check_properties(properties, cx.access.user_id())?, None);
+        let mut parsed = check_properties(properties, cx.access.user_id())?;
+        let mut rewritten = None;
         if parsed.get(Property::ReplyTo) == Some(REPLY_TO.as_bytes()) {
             let name =
                 reply_queue.ok_or_else(|| Exception::precondition("fast reply consumer does not exist"))?;

@@ -135,7 +135,8 @@ impl<'a> Context<'a> {
 
     /// Gives the queue a new id, which is used unless the queue exists.
     pub(super) async fn declare(&mut self, mut queue: Queue) -> Result<(Arc<QueueEntry>, Stats), Exception> {
-        (queue.id, queue.home) = (Rng::from_system().next_u64(), self.vhost.home().id());
+        queue.id = Rng::from_system().next_u64();
+        queue.home = self.vhost.home().id();
         if !self.may_change(&Request::DeclareQueue(queue.clone())).await? {
             return self.declare_passively(&queue.name).await;
         }
@@ -164,7 +165,8 @@ impl<'a> Context<'a> {
 impl Drop for Context<'_> {
     fn drop(&mut self) {
         if self.has_exclusive_queues {
-            let (vhost, owner) = (self.vhost.clone(), self.owner);
+            let vhost = self.vhost.clone();
+            let owner = self.owner;
             self.core.tasks().spawn("amqp exclusive queues", OnFailure::Log, async move {
                 let _or_the_vhost_has_ended = vhost.close_connection(owner).await;
             });

@@ -105,7 +105,8 @@ pub(super) async fn queue_method(
             last.0 =
                 if is_generated { names::generate("amq.gen-") } else { last.resolve(&it.queue).to_owned() };
             let stats = declare_queue(cx, &last.0, &it).await?;
-            let (message_count, consumer_count) = (count(stats.ready), count(stats.consumers));
+            let message_count = count(stats.ready);
+            let consumer_count = count(stats.consumers);
             (
                 it.nowait,
                 DeclareOk(queue::DeclareOk { queue: last.0.as_str().into(), message_count, consumer_count }),

@@ -195,7 +195,8 @@ impl Deliveries {
     }
 
     fn deliver(&mut self, cx: &mut Context<'_>, key: u64, delivery: Delivery) {
-        let (has_room, bytes) = (self.room() > 0, delivery.payload.len());
+        let has_room = self.room() > 0;
+        let bytes = delivery.payload.len();
         let Some(&mut Subscriber { no_ack, timeout, is_of_stream, ref mut prefetch, .. }) =
             self.consumers.get_mut(&key)
         else {
@@ -207,10 +208,12 @@ impl Deliveries {
         }
         let is_sent = no_ack || is_of_stream || (is_wanted && has_room);
         prefetch.granted = prefetch.granted.saturating_sub(1);
-        (prefetch.is_returning, prefetch.was_passed_over) = (!is_sent, !is_sent);
+        prefetch.is_returning = !is_sent;
+        prefetch.was_passed_over = !is_sent;
         if is_sent {
             prefetch.unacked += usize::from(!no_ack);
-            let (consumer, redelivered) = (self.consumers[&key].tag.as_str(), delivery.redelivered);
+            let consumer = self.consumers[&key].tag.as_str();
+            let redelivered = delivery.redelivered;
             self.write(
                 cx,
                 Envelope::Deliver { consumer, tag: self.last_tag + 1, redelivered },
@@ -232,7 +235,8 @@ impl Deliveries {
         no_ack: bool,
         timeout: Option<Duration>,
     ) {
-        let (tag, redelivered) = (self.last_tag + 1, delivery.redelivered);
+        let tag = self.last_tag + 1;
+        let redelivered = delivery.redelivered;
         self.write(cx, Envelope::GetOk { tag, redelivered, remaining: count(remaining) }, &delivery, false);
         self.record(cx, delivery.token, None, (no_ack, timeout));
     }

@@ -160,8 +160,8 @@ impl Channel {
         method: basic::AMQPMethod,
     ) -> Result<Option<basic::AMQPMethod>, Exception> {
         use basic::AMQPMethod as Method;
-        let (deliveries, refusal) =
-            (&mut self.deliveries, |requeue| if requeue { Outcome::Requeue } else { Outcome::Reject });
+        let deliveries = &mut self.deliveries;
+        let refusal = |requeue| if requeue { Outcome::Requeue } else { Outcome::Reject };
         match method {
             Method::Qos(it) => {
                 cx.writer.out.basic(self.id, Method::QosOk(basic::QosOk {}));

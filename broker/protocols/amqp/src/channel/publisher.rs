@@ -49,7 +49,8 @@ impl Publisher {
         if self.targets.is_empty() {
             cx.metrics.unroutable.increment();
             if published.mandatory {
-                let (out, message) = (&mut cx.writer.out, message());
+                let out = &mut cx.writer.out;
+                let message = message();
                 out.envelope(
                     self.channel,
                     Envelope::Return(ReplyCode::NoRoute),

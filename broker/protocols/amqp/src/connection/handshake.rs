@@ -46,12 +46,14 @@ fn quirks(properties: &FieldTable) -> Quirks {
 }
 
 fn start(core: &Core, has_certificate: bool) -> Start {
-    let (mut server_properties, mut capabilities) = (FieldTable::default(), FieldTable::default());
+    let mut server_properties = FieldTable::default();
+    let mut capabilities = FieldTable::default();
     for name in CAPABILITIES {
         capabilities.insert(name.into(), AMQPValue::Boolean(true));
     }
     server_properties.insert("capabilities".into(), AMQPValue::FieldTable(capabilities));
-    let (version, cluster) = (env!("CARGO_PKG_VERSION"), core.config().cluster.as_str());
+    let version = env!("CARGO_PKG_VERSION");
+    let cluster = core.config().cluster.as_str();
     for (name, text) in
         [("product", "Geminga"), ("version", version), ("platform", "Rust"), ("cluster_name", cluster)]
     {
@@ -101,10 +103,8 @@ pub(super) async fn negotiate(
         return expected("start-ok");
     };
     writer.announces_blocking = has_capability(&hello.client_properties, "connection.blocked");
-    let (quirks, client_properties) = (
-        quirks(&hello.client_properties),
-        Arguments::new(&std::mem::take(&mut hello.client_properties)).unwrap_or_default(),
-    );
+    let quirks = quirks(&hello.client_properties);
+    let client_properties = Arguments::new(&std::mem::take(&mut hello.client_properties)).unwrap_or_default();
     let login =
         Login::new(core, hello.mechanism.as_str(), hello.response.as_bytes(), certificate, address).await?;
 
@@ -113,7 +113,8 @@ pub(super) async fn negotiate(
     writer.flush().await?;
     let Some(AMQPMethod::TuneOk(tune)) = reader.next_method().await? else { return expected("tune-ok") };
     let (frame_max, channel_max) = limits(&tune)?;
-    (reader.frame_max, writer.out.frame_max) = (frame_max, frame_max);
+    reader.frame_max = frame_max;
+    writer.out.frame_max = frame_max;
     let heartbeat = (tune.heartbeat > 0).then(|| Duration::from_secs(tune.heartbeat.into()));
     if let Some(timeout) = heartbeat {
         writer.start_heartbeats(timeout);

@@ -63,9 +63,11 @@ pub(crate) async fn serve(
     permit: &ConnectionPermit,
     default_namespace: &NamespaceName,
 ) {
-    let (core, certificate, counted) =
-        (&vhosts.core, stream.peer_certificate(), vhosts.metrics.connections.clone());
-    let (is_tls, (read_half, write_half)) = (matches!(stream, Stream::Tls(_)), stream.into_split());
+    let core = &vhosts.core;
+    let certificate = stream.peer_certificate();
+    let counted = vhosts.metrics.connections.clone();
+    let is_tls = matches!(stream, Stream::Tls(_));
+    let (read_half, write_half) = stream.into_split();
     let meter = &permit.connection().meter;
     let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX);
     let mut writer = Writer::new(meter.clone().wrap(write_half), core.storage_timer());
@@ -84,7 +86,8 @@ pub(crate) async fn serve(
         let (namespace, access, _quota) = admitted.map_err(|error| ReplyCode::NotAllowed.with(error.text))?;
         permit.set_active();
         writer.out.connection(AMQPMethod::OpenOk(OpenOk {}));
-        let (vhost, principal) = (vhosts.open(&namespace), login.watched.session().principal().clone());
+        let vhost = vhosts.open(&namespace);
+        let principal = login.watched.session().principal().clone();
         let terms = Terms { user: access.user_id().to_owned(), is_tls, ..terms };
         let listed = Arc::new(presence::Connection {
             namespace,
@@ -159,11 +162,13 @@ struct Connection<'a> {
 
 impl Connection<'_> {
     async fn run(&mut self, reader: &mut Reader, heartbeat: Option<Duration>) -> Result<(), Exception> {
-        let (mut ticks, mut silent_ticks) = (ticks(heartbeat.unwrap_or(CLOSE_TIMEOUT)), 0);
+        let mut ticks = ticks(heartbeat.unwrap_or(CLOSE_TIMEOUT));
+        let mut silent_ticks = 0;
         let mut ended = pin!(self.cx.vhost.topology.ended());
         // Deliveries alone do not reach this limit, so a client that writes before it reads is not deadlocked.
         let output_max = 5 * OUTPUT_FULL + self.cx.size_limit.max();
-        let (listed, clock) = (self.cx.listed, self.cx.core.clock());
+        let listed = self.cx.listed;
+        let clock = self.cx.core.clock();
         let mut closed = pin!(listed.closed.wait());
         loop {
             while self.cx.writer.out.bytes.len() < output_max

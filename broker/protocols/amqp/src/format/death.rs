@@ -89,7 +89,9 @@ impl Death<'_> {
     }
 
     fn describe(&self, message: &Message<'_>) -> Vec<u8> {
-        let (mut table, mut keys, properties) = (Vec::new(), Vec::new(), message.parsed_properties());
+        let mut table = Vec::new();
+        let mut keys = Vec::new();
+        let properties = message.parsed_properties();
         for (name, text) in [("queue", self.queue), ("reason", self.reason), ("exchange", message.exchange)] {
             Value::string(text).put_named(&mut table, name);
         }

@@ -66,8 +66,11 @@ pub(super) fn put_record(record: &Record<'_>, arrival_ms: u64, out: &mut Vec<u8>
     {
         return Message { nth: record.nth, body: record.value.unwrap_or_default(), ..head }.put(out);
     }
-    let (mut properties, mut headers, mut exchange) = (Properties::default(), Vec::new(), "");
-    let (mut delivery_mode, mut priority) = (PERSISTENT, None);
+    let mut properties = Properties::default();
+    let mut headers = Vec::new();
+    let mut exchange = "";
+    let mut delivery_mode = PERSISTENT;
+    let mut priority = None;
     for &(name, value) in record.headers {
         let text = value.and_then(short_text);
         let known = Property::ALL.iter().find(|(_, other)| *other == name).map(|(property, _)| *property);
@@ -91,7 +94,8 @@ pub(super) fn put_record(record: &Record<'_>, arrival_ms: u64, out: &mut Vec<u8>
     properties.set(Property::DeliveryMode, Some(std::slice::from_ref(&delivery_mode)));
     properties.set(Property::Priority, priority.as_ref().map(std::slice::from_ref));
     properties.set(Property::Headers, Some(&headers[..]).filter(|headers| !headers.is_empty()));
-    let (properties, body) = (&properties.encode(), record.value.unwrap_or_default());
+    let properties = &properties.encode();
+    let body = record.value.unwrap_or_default();
     Message {
         is_dead_letter: false,
         nth: record.nth,

@@ -23,7 +23,8 @@ const UNCONFIRMED_MAX: usize = 256;
 
 fn describe(delivery: &Delivery) -> QueuedMessage {
     let message = Message::decode(&delivery.payload).unwrap_or_default();
-    let (death, described) = (last_death(&message), describe_properties(&message.parsed_properties()));
+    let death = last_death(&message);
+    let described = describe_properties(&message.parsed_properties());
     let own = described.as_object().into_iter().flatten().filter(|(name, _)| *name != "headers");
     let headers = described["headers"].as_object().into_iter().flatten();
     let headers = headers.filter(|(name, _)| death.is_none() || !is_death_header(name));
@@ -46,8 +47,8 @@ fn restored(message: &Message<'_>, now_ms: u64) -> Bytes {
     let death = last_death(message);
     let routing_key = death.and_then(|it| it.get("routing-keys")?.items().next()?.text());
     let exchange = death.and_then(|it| it.text("exchange"));
-    let (exchange, routing_key) =
-        (exchange.unwrap_or(message.exchange), routing_key.unwrap_or(message.routing_key));
+    let exchange = exchange.unwrap_or(message.exchange);
+    let routing_key = routing_key.unwrap_or(message.routing_key);
     Message { nth: 0, arrival_ms: now_ms, exchange, routing_key, ..*message }.encode()
 }
 
@@ -94,7 +95,9 @@ impl Backlog<'_> {
     /// The first messages, in the order in which a consumer would get them.
     pub async fn peek(&self, queue: &str, limit: usize) -> Result<Vec<QueuedMessage>> {
         let entry = self.0.readable(queue).await?;
-        let (handle, mut messages, mut held) = (self.0.vhost.handle(&entry), Vec::new(), Vec::new());
+        let handle = self.0.vhost.handle(&entry);
+        let mut messages = Vec::new();
+        let mut held = Vec::new();
         while messages.len() < limit
             && let Some((delivery, _)) = call(&self.0.core, handle.get()).await?
         {
@@ -136,7 +139,8 @@ impl Backlog<'_> {
         limit: u64,
         dry_run: bool,
     ) -> Result<QueueRedrive> {
-        let (source, clock) = (self.0.readable(queue).await?, self.0.core.clock().clone());
+        let source = self.0.readable(queue).await?;
+        let clock = self.0.core.clock().clone();
         let fixed = match to {
             Some(to) if to == queue => {
                 return Err(Exception::precondition("the destination is the queue itself").into());
@@ -144,9 +148,11 @@ impl Backlog<'_> {
             Some(to) => Some(self.writable(to).await?),
             None => None,
         };
-        let (handle, deadline) = (self.0.vhost.handle(&source), clock.mono() + REDRIVE_TIME);
-        let (ready, mut examined, mut progress) =
-            (call(&self.0.core, handle.stats()).await?.ready, 0, Progress::default());
+        let handle = self.0.vhost.handle(&source);
+        let deadline = clock.mono() + REDRIVE_TIME;
+        let ready = call(&self.0.core, handle.stats()).await?.ready;
+        let mut examined = 0;
+        let mut progress = Progress::default();
         progress.result.remaining = ready;
         while examined < ready.min(limit) && clock.mono() < deadline {
             let Some((Delivery { payload, token, .. }, _)) = call(&self.0.core, handle.get()).await? else {

@@ -50,14 +50,13 @@ impl Connections<'_> {
     pub fn clients(self, session: &Session, node: &str) -> Json {
         let [mut connections, mut channels, mut consumers] = [const { Vec::new() }; 3];
         for (name, connection) in self.visible(session, node) {
-            let (terms, vhost, parts) = (
-                &connection.terms,
-                self.0.virtual_host(session, &connection.namespace),
-                connection.parts.all(),
-            );
+            let terms = &connection.terms;
+            let vhost = self.0.virtual_host(session, &connection.namespace);
+            let parts = connection.parts.all();
             let peer = terms.address.parse::<SocketAddr>().ok();
-            let (host, port, before) =
-                (peer.map(|it| it.ip().to_string()), peer.map(|it| it.port()), channels.len());
+            let host = peer.map(|it| it.ip().to_string());
+            let port = peer.map(|it| it.port());
+            let before = channels.len();
             for &(number, _) in parts.keys().filter(|(_, key)| *key == 0) {
                 let own = || parts.range((number, 0)..=(number, u64::MAX)).filter_map(|(_, it)| it.as_ref());
                 let channel = json!({

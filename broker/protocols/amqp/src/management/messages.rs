@@ -107,8 +107,9 @@ impl Messages<'_> {
         let body = &body.ok_or_else(|| {
             Exception::precondition("the payload_encoding must be string or base64, and fit the payload")
         })?;
-        let (properties, routing_key, exchange) =
-            (&encode_properties(&properties)?, &short(&routing_key)?, &short(exchange)?);
+        let properties = &encode_properties(&properties)?;
+        let routing_key = &short(&routing_key)?;
+        let exchange = &short(exchange)?;
         check_properties(properties, self.0.access.user_id())?;
         let message = Message {
             arrival_ms: self.0.core.clock().wall_ms(),
@@ -119,14 +120,15 @@ impl Messages<'_> {
             ..Message::default()
         };
         SizeLimit::of(&self.0.core).check(&message, body.len() as u64)?;
-        let (mut targets, mut copies) = (Targets::default(), Vec::new());
+        let mut targets = Targets::default();
+        let mut copies = Vec::new();
         call(
             &self.0.core,
             self.0.vhost.topology.read(|it| find_targets(it, &mut self.0.access, &message, &mut targets)),
         )
         .await?;
-        let (payload, is_routed) =
-            (hide_bcc(&self.0.core, &message).unwrap_or_else(|| message.encode()), !targets.is_empty());
+        let payload = hide_bcc(&self.0.core, &message).unwrap_or_else(|| message.encode());
+        let is_routed = !targets.is_empty();
         self.0.vhost.metrics.received.increment();
         let store = async {
             for queue in targets.queues {
@@ -155,7 +157,9 @@ impl Messages<'_> {
         let invalid =
             || Exception::precondition("the body needs a count, and an ackmode such as ack_requeue_true");
         let (outcome, count) = outcome.zip(number(&request["count"])).ok_or_else(invalid)?;
-        let (entry, mut taken, mut bytes) = (self.0.readable(queue).await?, Vec::new(), 0);
+        let entry = self.0.readable(queue).await?;
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         let handle = self.0.vhost.handle(&entry);
         while (taken.len() as u64) < count
             && bytes < GET_BYTES_MAX

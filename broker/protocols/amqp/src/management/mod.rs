@@ -156,8 +156,9 @@ impl AmqpServer {
 
     /// Fails unless the client may connect to the virtual host.
     pub async fn manage(&self, session: &Session, namespace: &NamespaceName) -> Result<Management> {
-        let (core, name, role) =
-            (self.0.core.clone(), self.virtual_host(session, namespace), session.principal().role());
+        let core = self.0.core.clone();
+        let name = self.virtual_host(session, namespace);
+        let role = session.principal().role();
         let user = user_of_role(&role).map_or(&*role, |(_, name)| name).to_owned();
         let mut access = Access::new(session.clone(), namespace.clone(), user);
         access.refresh()?;

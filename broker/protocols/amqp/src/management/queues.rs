@@ -22,7 +22,8 @@ fn add_stats(queue: &mut Json, stats: Stats) {
     for (name, Flow { total, rate }) in
         [("publish", stats.published), ("deliver_get", stats.delivered), ("ack", stats.acked)]
     {
-        (flows[name], flows[format!("{name}_details")]) = (total.into(), json!({ "rate": rate }));
+        flows[name] = total.into();
+        flows[format!("{name}_details")] = json!({ "rate": rate });
     }
     let counts = [
         ("messages", stats.ready + stats.unacked),
@@ -31,7 +32,8 @@ fn add_stats(queue: &mut Json, stats: Stats) {
         ("consumers", stats.consumers),
     ];
     counts.into_iter().for_each(|(name, count)| queue[name] = count.into());
-    (queue["message_stats"], queue["state"]) = (flows, "running".into());
+    queue["message_stats"] = flows;
+    queue["state"] = "running".into();
 }
 
 /// The queues of a virtual host.
@@ -40,7 +42,8 @@ pub struct Queues<'a>(pub &'a Management);
 
 impl Queues<'_> {
     fn describe_queue(self, topology: &Topology, entry: &QueueEntry) -> Json {
-        let (queue, kind) = (&entry.declared, QueueType::of(entry.arguments()).name());
+        let queue = &entry.declared;
+        let kind = QueueType::of(entry.arguments()).name();
         let policy = entry.applied.as_ref().and_then(|it| topology.policies.get(&it.policy));
         let mut arguments = queue.arguments.table().to_json();
         arguments["x-queue-type"] = kind.into();
@@ -62,10 +65,8 @@ impl Queues<'_> {
     pub async fn list(self, only: Option<&str>) -> Result<Vec<Json>> {
         self.0
             .read(|topology| {
-                let (one, all) = (
-                    only.and_then(|name| topology.queues.get(name)),
-                    only.is_none().then(|| topology.queues.values()),
-                );
+                let one = only.and_then(|name| topology.queues.get(name));
+                let all = only.is_none().then(|| topology.queues.values());
                 let visible = one
                     .into_iter()
                     .chain(all.into_iter().flatten())

@@ -14,7 +14,8 @@ use geminga_common::names::NamespaceName;
 async fn changes_that_redirect_messages_need_more_than_one_grant() {
     let cluster = TestCluster::new(3);
     let core = secure_core(&cluster, Plugins::default()).await;
-    let (queue, mut arguments) = (Queue { name: "q".into(), ..Queue::default() }, Arguments::default());
+    let queue = Queue { name: "q".into(), ..Queue::default() };
+    let mut arguments = Arguments::default();
     let bind = |destination| {
         Request::Bind(Binding {
             source: "x".into(),

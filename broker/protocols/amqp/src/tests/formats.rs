@@ -40,7 +40,8 @@ fn an_entry_matches_its_golden_bytes() {
 
 #[test]
 fn rows_match_their_golden_bytes() {
-    let (destination, arguments) = (Destination::Queue("q".into()), Arguments(b"\x01aV".into()));
+    let destination = Destination::Queue("q".into());
+    let arguments = Arguments(b"\x01aV".into());
     let owner = Some(Owner { process: 1, connection: 2 });
     let rows = [
         (Row::Follower(7), "f\0\0\0\0\0\0\0\x07", r#"{"Follower":7}"#),
@@ -111,7 +112,8 @@ fn deep_nesting_is_invalid() {
 
 #[test]
 fn corrupted_input_causes_no_panic() {
-    let (mut out, mut rng) = (Output::new(FRAME_MIN), Rng::seeded(1));
+    let mut out = Output::new(FRAME_MIN);
+    let mut rng = Rng::seeded(1);
     out.content(1, &properties(), b"body");
     out.basic(1, AMQPMethod::Publish(Publish::default()));
     out.basic(1, AMQPMethod::Consume(Consume::default()));

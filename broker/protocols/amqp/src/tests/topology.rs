@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 
 fn random_request(rng: &mut Rng) -> Request {
     let [name, other, key] = [(); 3].map(|()| rng.below(3).to_string());
-    let (flag, owner) = (rng.below(2) == 0, Owner { process: 1, connection: rng.below(2) });
+    let flag = rng.below(2) == 0;
+    let owner = Owner { process: 1, connection: rng.below(2) };
     let destination = if flag { Destination::Queue(other) } else { Destination::Exchange(other) };
     let binding = Binding { source: name.clone(), destination, key, arguments: Arguments::default() };
     match rng.below(16) {
@@ -43,7 +44,9 @@ fn assigned_policies(topology: &Topology) -> Vec<Option<&str>> {
 
 #[test]
 fn requests_are_idempotent_and_every_prefix_of_their_changes_recovers() {
-    let (mut rng, mut topology, mut stored) = (Rng::seeded(1), Topology::new(Vec::new()), BTreeMap::new());
+    let mut rng = Rng::seeded(1);
+    let mut topology = Topology::new(Vec::new());
+    let mut stored = BTreeMap::new();
     for _ in 0..3000 {
         let request = random_request(&mut rng);
         let Ok(changes) = plan(&topology, &request) else { continue };

@@ -141,15 +141,13 @@ impl<'a> QueueArguments<'a> {
         choice("x-queue-mode", &["default", "lazy"])?;
         let keeps_dead_letters =
             choice("x-dead-letter-strategy", &["at-most-once", "at-least-once"])? == Some("at-least-once");
-        let (dead_letter_exchange, dead_letter_routing_key) =
-            (short("x-dead-letter-exchange")?, short("x-dead-letter-routing-key")?);
+        let dead_letter_exchange = short("x-dead-letter-exchange")?;
+        let dead_letter_routing_key = short("x-dead-letter-routing-key")?;
         if dead_letter_exchange.is_none() && dead_letter_routing_key.is_some() {
             return Err(Exception::precondition("x-dead-letter-routing-key needs x-dead-letter-exchange"));
         }
-        let (is_quorum, max_age_ms) = (
-            kind == QueueType::Quorum,
-            get(table, "x-max-age", "an age such as 7D", |it| age_ms(it.text()?))?,
-        );
+        let is_quorum = kind == QueueType::Quorum;
+        let max_age_ms = get(table, "x-max-age", "an age such as 7D", |it| age_ms(it.text()?))?;
         let delivery_limit = get(table, "x-delivery-limit", "an integer", Value::integer)?;
         let settings = Settings {
             message_ttl_ms: number("x-message-ttl", 0..=DURATION_MAX_MS)?.or(max_age_ms),

@@ -74,7 +74,8 @@ pub(crate) fn check_same_queue(old: &Queue, new: &Queue) -> Result<(), Exception
         ("auto_delete", flag(new.auto_delete), flag(old.auto_delete)),
     ];
     compare(subject, &fields)?;
-    let (current, received) = (old.arguments.table(), new.arguments.table());
+    let current = old.arguments.table();
+    let received = new.arguments.table();
     first_difference(current, received)
         .map_or(Ok(()), |name| Err(different_argument(subject, name, received.get(name), current.get(name))))
 }

@@ -20,7 +20,9 @@ fn words(text: &str) -> impl Iterator<Item = &str> + Clone {
 
 /// `*` matches one word, and `#` any number. Only the latest `#` is retried, so the time is at most quadratic.
 pub(super) fn topic_matches(pattern: &str, key: &str) -> bool {
-    let (mut pattern, mut key, mut retry) = (words(pattern), words(key), None);
+    let mut pattern = words(pattern);
+    let mut key = words(key);
+    let mut retry = None;
     loop {
         let expected = pattern.next();
         if expected == Some("#") {
@@ -32,7 +34,8 @@ pub(super) fn topic_matches(pattern: &str, key: &str) -> bool {
             (Some(expected), Some(word), _) if expected == "*" || expected == word => {}
             (_, _, Some((after_hash, rest))) => {
                 rest.next();
-                (pattern, key) = (after_hash.clone(), rest.clone());
+                pattern = after_hash.clone();
+                key = rest.clone();
             }
             (_, _, None) => return false,
         }
@@ -81,7 +84,8 @@ mod tests {
             words.join(".")
         };
         for _ in 0..20_000 {
-            let (pattern, key) = (random(), random());
+            let pattern = random();
+            let key = random();
             let expected = by_definition(&Vec::from_iter(words(&pattern)), &Vec::from_iter(words(&key)));
             assert_eq!(topic_matches(&pattern, &key), expected, "{pattern} {key}");
             assert!(!expected || prefixes(&key).any(|prefix| prefix == literal_prefix(&pattern)));

@@ -117,7 +117,8 @@ impl Policy {
                 return Err(Exception::precondition("invalid arg 'alternate-exchange': expected a string"));
             }
             // Each value is checked as the argument of a queue that may have it.
-            let (mut own, mut single) = (Vec::new(), Vec::new());
+            let mut own = Vec::new();
+            let mut single = Vec::new();
             Value::string(types[0].name()).put_named(&mut own, "x-queue-type");
             if name == "dead-letter-routing-key" {
                 Value::string("").put_named(&mut own, "x-dead-letter-exchange");

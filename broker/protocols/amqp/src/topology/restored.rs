@@ -17,8 +17,8 @@ pub(crate) fn adapt_restored(rows: &mut Rows) -> Option<()> {
         Row::Queue(queue) if queue.owner.is_some() => Some(Destination::Queue(queue.name.clone())),
         _ => None,
     };
-    let (exclusive, mut rng) =
-        (all.iter().filter_map(exclusive).collect::<BTreeSet<_>>(), Rng::from_system());
+    let exclusive = all.iter().filter_map(exclusive).collect::<BTreeSet<_>>();
+    let mut rng = Rng::from_system();
     rows.clear();
     for mut row in all {
         match &mut row {

@@ -51,14 +51,17 @@ pub(crate) fn delay_ms(headers: Table<'_>) -> Option<u64> {
 
 /// Replaces the contents of `targets`. Each queue appears once, and each exchange is visited once.
 pub(crate) fn route(topology: &Topology, exchange: &str, message: Routed<'_>, targets: &mut Targets) {
-    let (routing_key, headers, Targets { queues, exchanges }) =
-        (message.routing_key, message.properties.headers(), targets);
+    let routing_key = message.routing_key;
+    let headers = message.properties.headers();
+    let Targets { queues, exchanges } = targets;
     exchanges.clear();
     let extra = ["CC", "BCC"].into_iter().filter_map(|name| headers.get(name));
     let extra = extra.flat_map(|keys| keys.items().take(EXTRA_KEYS_MAX)).filter_map(Value::text);
     let extra: Vec<_> = extra.filter(|key| key.len() <= u8::MAX.into()).collect();
     let keys = || std::iter::once(routing_key).chain(extra.iter().copied());
-    let (mut next, mut waiting, mut seen) = (Some(exchange), Vec::new(), BTreeSet::new());
+    let mut next = Some(exchange);
+    let mut waiting = Vec::new();
+    let mut seen = BTreeSet::new();
     queues.clear();
     while let Some(name) = next.take().or_else(|| waiting.pop()) {
         if name.is_empty() {

@@ -192,7 +192,8 @@ impl Topology {
             Row::Follower(process) => drop(self.followers.insert(process)),
             Row::Binding(binding) => {
                 let Some(source) = self.exchanges.get_mut(&binding.source) else { return };
-                let (key, binding) = (source.index_key(&binding), Arc::new(binding));
+                let key = source.index_key(&binding);
+                let binding = Arc::new(binding);
                 source.index.entry(key).or_default().insert(binding.clone());
                 self.by_destination.entry(binding.destination.clone()).or_default().insert(binding);
             }

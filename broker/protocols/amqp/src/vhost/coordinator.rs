@@ -85,7 +85,8 @@ impl Coordinators {
         let mailbox = loaded
             .inspect_err(|error| tracing::debug!(%namespace, %error, "cannot load the AMQP topology"))
             .ok()?;
-        let (sender, mut message) = (stream.sender.clone(), None);
+        let sender = stream.sender.clone();
+        let mut message = None;
         while mailbox.events.send(Event { process, sender: sender.clone(), message }).await.is_ok() {
             message = tokio::select! {
                 next = stream.receive() => next,
@@ -156,7 +157,8 @@ impl Task {
             quota: QuotaCheck::default(),
             answers: VecDeque::new(),
         };
-        let ((sender, events), is_idle) = (mpsc::channel(MAILBOX), Arc::<AtomicBool>::default());
+        let (sender, events) = mpsc::channel(MAILBOX);
+        let is_idle = Arc::<AtomicBool>::default();
         let mailbox = Mailbox { events: sender, is_idle: is_idle.clone() };
         core.tasks().spawn("amqp topology", OnFailure::Log, async move {
             tokio::select! {
@@ -208,7 +210,9 @@ impl Task {
 
     /// Handles events with one write. Followers learn nothing before that write is durable.
     async fn step(&mut self, events: Vec<Event>) -> Result<(), TopicError> {
-        let (mut joined, mut renewed, mut answers) = (Vec::new(), Vec::new(), Vec::new());
+        let mut joined = Vec::new();
+        let mut renewed = Vec::new();
+        let mut answers = Vec::new();
         for Event { process, sender, message } in events.into_iter().filter(|it| !it.sender.is_closed()) {
             let follower = self.followers.entry(process).or_default();
             follower.remove_at = self.core.clock().mono() + ABSENCE_MAX;
@@ -237,7 +241,8 @@ impl Task {
         }
         self.quota.end_step();
         if !self.changes.is_empty() {
-            (self.version, self.is_settled) = (self.version + 1, false);
+            self.version = self.version + 1;
+            self.is_settled = false;
             self.with_delays.extend((self.topology.delayed > 0).then(|| self.shard.id().namespace.clone()));
             let changes = ToFollower::Changes(self.version, std::mem::take(&mut self.changes));
             self.broadcast(&changes);
@@ -315,7 +320,8 @@ impl Task {
     }
 
     fn remove_absent(&mut self) {
-        let (now, mut absent) = (self.core.clock().mono(), Vec::new());
+        let now = self.core.clock().mono();
+        let mut absent = Vec::new();
         for (process, follower) in &mut self.followers {
             let is_behind = follower.applied > 0 && follower.applied + LAG_MAX < self.version;
             if let Some(sender) = follower.sender.take_if(|sender| sender.is_closed() || is_behind) {

@@ -72,7 +72,8 @@ impl Delays {
     /// Waits for room, then queues a message for an exchange.
     pub(super) async fn add(&self, arrival: Arrival, exchange: String, payload: Bytes) -> Receipt {
         let due = |it: Message<'_>| Some(it.arrival_ms + delay_ms(it.parsed_properties().headers())?);
-        let (deliver_at_ms, (reply, receipt)) = (Message::decode(&payload).and_then(due), Receipt::channel());
+        let deliver_at_ms = Message::decode(&payload).and_then(due);
+        let (reply, receipt) = Receipt::channel();
         let room = self.window.reserve(payload.len() + OVERHEAD).await;
         self.waiting.put((
             arrival,

@@ -18,8 +18,8 @@ const BATCH_MAX: u32 = 512;
 const INTERVAL: Duration = Duration::from_secs(2);
 
 async fn is_responsible(vhost: &Vhost) -> bool {
-    let (session, key) =
-        (Session::internal(&vhost.core, &vhost.namespace), shard_of(&vhost.namespace).into());
+    let session = Session::internal(&vhost.core, &vhost.namespace);
+    let key = shard_of(&vhost.namespace).into();
     let has_delayed = vhost.topology.latest().delayed > 0;
     has_delayed && session.remote_owner(&key).await == Ok(None)
 }
@@ -42,7 +42,8 @@ pub(super) async fn run(vhost: &Vhost) -> Infallible {
 
 /// Returns when this broker is no longer responsible.
 async fn route_all(vhost: &Vhost) -> Result<(), LeaseError> {
-    let (mut receiver, mut checks) = (vhost.delays.receiver().await?, tokio::time::interval(INTERVAL));
+    let mut receiver = vhost.delays.receiver().await?;
+    let mut checks = tokio::time::interval(INTERVAL);
     receiver.set_ceiling(BATCH_MAX);
     loop {
         let due = tokio::select! {
@@ -79,8 +80,8 @@ async fn send(vhost: &Vhost, Delivery { message: stored, .. }: Delivery) -> Opti
         vhost.warn(&"it is not an AMQP message with a delay", "dropping a delayed message");
         return Some(Vec::new());
     };
-    let (targets, mut copies) =
-        (vhost.route_stored(&exchange, &Message::decode(&payload)?).await.ok()?, Vec::new());
+    let targets = vhost.route_stored(&exchange, &Message::decode(&payload)?).await.ok()?;
+    let mut copies = Vec::new();
     if targets.is_empty() {
         vhost.metrics.unroutable.increment();
     }

@@ -142,7 +142,8 @@ impl Client for Follower {
 
     fn connected(&mut self, requests: &mut Requests<Self>) {
         self.forget_stream();
-        (self.renewing_since, self.has_snapshot) = (None, false);
+        self.renewing_since = None;
+        self.has_snapshot = false;
         self.renew(requests);
         requests.resend(self, |(_, reply, _)| !reply.is_closed());
     }

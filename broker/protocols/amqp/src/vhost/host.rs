@@ -200,7 +200,8 @@ impl Vhost {
             letters.clear();
             return Ok(());
         };
-        let (must_arrive, mut sent) = (arguments.settings.keeps_dead_letters, Vec::new());
+        let must_arrive = arguments.settings.keeps_dead_letters;
+        let mut sent = Vec::new();
         let is_stored = source.as_ref().is_some_and(|it| it.declared.is_stored());
         for DeadLetter { payload, reason, taken_by, .. } in letters.iter() {
             let death = Death {
@@ -271,8 +272,9 @@ impl Vhost {
         exchange: &str,
         message: &Message<'_>,
     ) -> Result<Targets, Exception> {
-        let (mut properties, mut with_bcc, mut targets) =
-            (message.parsed_properties(), Vec::new(), Targets::default());
+        let mut properties = message.parsed_properties();
+        let mut with_bcc = Vec::new();
+        let mut targets = Targets::default();
         if let Some(bytes) = message.bcc {
             with_bcc.extend_from_slice(properties.headers().0);
             Value { tag: b'A', bytes }.put_named(&mut with_bcc, "BCC");

@@ -17,9 +17,10 @@ impl Vhosts {
         namespace: &NamespaceName,
         bridged: Bridged,
     ) -> Result<Vec<Receipt>, TopicError> {
-        let (vhost, (key, payload)) =
-            (self.open(namespace), from_mqtt(&bridged, self.core.clock().wall_ms()));
-        let (message, mut targets) = (Message::decode(&payload).unwrap_or_default(), Targets::default());
+        let vhost = self.open(namespace);
+        let (key, payload) = from_mqtt(&bridged, self.core.clock().wall_ms());
+        let message = Message::decode(&payload).unwrap_or_default();
+        let mut targets = Targets::default();
         let routed = Routed {
             routing_key: &key,
             properties: &message.parsed_properties(),
@@ -48,8 +49,8 @@ impl Vhosts {
 impl Inlet for Vhosts {
     fn publish<'a>(&'a self, namespace: &'a NamespaceName, message: Bridged) -> BoxFuture<'a, Queued> {
         Box::pin(async move {
-            let (is_confirmed, copies) =
-                (message.is_persistent, self.route_bridged(namespace, message).await);
+            let is_confirmed = message.is_persistent;
+            let copies = self.route_bridged(namespace, message).await;
             let check = move |result| match result {
                 // As for an AMQP publisher without confirms, the queue drops what exceeds its declared length.
                 Err(QueueError::Full) if !is_confirmed => Ok(()),

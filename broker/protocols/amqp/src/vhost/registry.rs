@@ -60,7 +60,8 @@ impl Vhosts {
         if !core.addresses().amqp.is_empty() {
             vhosts.register_metrics();
         }
-        let (this, stop) = (vhosts.clone(), core.tasks().token());
+        let this = vhosts.clone();
+        let stop = core.tasks().token();
         core.tasks().spawn("amqp owners", OnFailure::Log, async move {
             stop.run_until_cancelled(futures::future::join(
                 this.reopen_after_moves(),
@@ -93,7 +94,8 @@ impl Vhosts {
     }
 
     fn register_metrics(&self) {
-        let (counters, labels) = (self.metrics.clone(), Labels::cluster(&self.core.config().cluster));
+        let counters = self.metrics.clone();
+        let labels = Labels::cluster(&self.core.config().cluster);
         self.registration.get_or_init(|| metrics::register(move |page| counters.add_to(page, &labels)));
     }
 
@@ -117,10 +119,12 @@ impl Vhosts {
             metrics: self.metrics.clone(),
             core: self.core.clone(),
         });
-        let (this, open) = (vhost.clone(), self.open.clone());
+        let this = vhost.clone();
+        let open = self.open.clone();
         // The queues with timers must have started before the virtual host closes.
         let users = Users::new(self.core.config().idle_timeout().max(2 * WAKE_INTERVAL));
-        let (starting, entry) = (users.hold(this.clone()), (vhost, users.clone()));
+        let starting = users.hold(this.clone());
+        let entry = (vhost, users.clone());
         let lifetime = self.core.catalog().incarnations().lifetime(&namespace);
         self.core.tasks().spawn("amqp virtual host", OnFailure::Log, async move {
             let _end = this.topology.shared.ended.clone().drop_guard();
@@ -197,7 +201,8 @@ impl Protocol for Vhosts {
     ) -> BoxFuture<'a, ()> {
         self.register_metrics();
         letters.iter().filter(|it| !it.is_retry).for_each(|_| self.metrics.dead_lettered.increment());
-        let (vhost, now_ms) = (self.open(queue.topic.namespace()), self.core.clock().wall_ms());
+        let vhost = self.open(queue.topic.namespace());
+        let now_ms = self.core.clock().wall_ms();
         Box::pin(async move {
             let _repeated_after_an_error = vhost.dead_letter(&queue.name, letters, now_ms).await;
         })

@@ -26,7 +26,8 @@ pub(crate) struct Replica {
 impl Replica {
     pub(super) fn new(core: &Arc<Core>, hello: Hello) -> Self {
         let state = State { topology: Topology::new(Vec::new()), lease_until: Mono::ZERO, is_settled: false };
-        let (ended, clock) = (core.tasks().token().child_token(), core.clock().clone());
+        let ended = core.tasks().token().child_token();
+        let clock = core.clock().clone();
         let (got_lease, changed, exchanges_changed, has_job) = Default::default();
         let shared = Arc::new(Shared {
             state: state.into(),
@@ -37,7 +38,8 @@ impl Replica {
             ended,
             clock,
         });
-        let (session, key) = (Session::internal(core, &hello.namespace), shard_of(&hello.namespace).into());
+        let session = Session::internal(core, &hello.namespace);
+        let key = shard_of(&hello.namespace).into();
         let follower = Follower::new(hello, shared.clone());
         let channel = Channel::until(shared.ended.clone(), session, key, follower);
         Self { shared, channel, window: Window::new(REQUESTS_MAX) }

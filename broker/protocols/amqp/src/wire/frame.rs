@@ -98,8 +98,10 @@ impl<'a> Frame<'a> {
         let payload = match self.kind {
             METHOD => match (fields.u16()?, fields.u16()?) {
                 Publish::ID => {
-                    let (_ticket, exchange, routing_key, bits) =
-                        (fields.u16()?, fields.text()?, fields.text()?, fields.u8()?);
+                    let _ticket = fields.u16()?;
+                    let exchange = fields.text()?;
+                    let routing_key = fields.text()?;
+                    let bits = fields.u8()?;
                     Payload::Publish(Publish {
                         exchange,
                         routing_key,
@@ -115,7 +117,9 @@ impl<'a> Frame<'a> {
                 }
             },
             HEADER => {
-                let (class, _weight, body_size) = (fields.u16()?, fields.u16()?, fields.u64()?);
+                let class = fields.u16()?;
+                let _weight = fields.u16()?;
+                let body_size = fields.u64()?;
                 return (class == CLASS_BASIC).then_some(Payload::Header { body_size, properties: fields.0 });
             }
             BODY => return Some(Payload::Body(self.payload)),

@@ -55,7 +55,8 @@ pub(crate) struct Properties<'a>([Option<&'a [u8]>; COUNT]);
 impl<'a> Properties<'a> {
     /// Does not look inside the headers table.
     pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let (mut fields, mut properties) = (Fields(bytes), Self::default());
+        let mut fields = Fields(bytes);
+        let mut properties = Self::default();
         let mut flags = fields.u16()?;
         while flags != 0 {
             let (property, _) = *Property::ALL.get(flags.leading_zeros() as usize)?;
@@ -72,7 +73,8 @@ impl<'a> Properties<'a> {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (mut out, mut flags) = (vec![0; 2], 0);
+        let mut out = vec![0; 2];
+        let mut flags = 0;
         for (property, _) in Property::ALL {
             let Some(value) = self.get(property) else { continue };
             flags |= property.flag();

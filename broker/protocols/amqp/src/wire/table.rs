@@ -136,7 +136,8 @@ impl<'a> Value<'a> {
     }
 
     fn json(self, depth: usize) -> Option<Json> {
-        let (mut fields, nested) = (Fields(self.bytes), |value: Self| value.json(depth + 1));
+        let mut fields = Fields(self.bytes);
+        let nested = |value: Self| value.json(depth + 1);
         Some(match self.tag {
             _ if depth > NESTING_MAX => return None,
             b't' => self.boolean().into(),

@@ -57,11 +57,13 @@ async fn matching(cx: &Context, request: DescribeAclsRequest) -> Result<BTreeSet
 }
 
 pub(crate) async fn describe_acls(cx: &Context, request: DescribeAclsRequest) -> DescribeAclsResponse {
-    let (found, mut response) = (matching(cx, request).await, DescribeAclsResponse::default());
+    let found = matching(cx, request).await;
+    let mut response = DescribeAclsResponse::default();
     (response.error_code, response.error_message) = Refusal::fields(&found);
     let found = Vec::from_iter(found.unwrap_or_default());
     for acls in found.chunk_by(|a, b| (a.resource, a.pattern, &a.name) == (b.resource, b.pattern, &b.name)) {
-        let (first, entries) = (binding(&acls[0]), acls.iter().map(binding));
+        let first = binding(&acls[0]);
+        let entries = acls.iter().map(binding);
         let entries = entries.map(|it| {
             AclDescription::default()
                 .with_principal(it.principal)

@@ -30,7 +30,8 @@ pub(crate) async fn alter_configs(cx: &Context, request: AlterConfigsRequest) ->
     for (resource, mut outcome) in
         distinct(&request.resources, |it| (it.resource_type, it.resource_name.clone()))
     {
-        let (kind, name) = (resource.resource_type, resource.resource_name.clone());
+        let kind = resource.resource_type;
+        let name = resource.resource_name.clone();
         if outcome.is_ok() && kind == GROUP_RESOURCE {
             let edits =
                 resource.configs.iter().map(|it| Ok((it.name.as_str(), Some(it.value.as_deref())))).collect();
@@ -59,7 +60,8 @@ pub(crate) async fn alter_incrementally(
     for (resource, mut outcome) in
         distinct(&request.resources, |it| (it.resource_type, it.resource_name.clone()))
     {
-        let (kind, name) = (resource.resource_type, resource.resource_name.clone());
+        let kind = resource.resource_type;
+        let name = resource.resource_name.clone();
         // Only topics and groups have configs that can be set, so there is nothing else to reset.
         let is_no_change =
             kind != TOPIC_RESOURCE && resource.configs.iter().all(|it| it.config_operation == DELETE);
@@ -124,8 +126,8 @@ fn apply(
         let value = match (change.config_operation, config.kind) {
             (SET, _) => given?.to_owned(),
             (operation @ (APPEND | SUBTRACT), Kind::List(_) | Kind::Replicas) => {
-                let (current, given): (BTreeSet<_>, BTreeSet<_>) =
-                    (items(&current).collect(), items(given?).collect());
+                let current: BTreeSet<_> = items(&current).collect();
+                let given: BTreeSet<_> = items(given?).collect();
                 Vec::from_iter(if operation == APPEND { &current | &given } else { &current - &given })
                     .join(",")
             }

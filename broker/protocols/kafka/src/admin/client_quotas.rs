@@ -92,7 +92,8 @@ pub(crate) async fn describe_quotas(
     cx: &Context,
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
-    let (found, mut response) = (matching(cx, &request).await, DescribeClientQuotasResponse::default());
+    let found = matching(cx, &request).await;
+    let mut response = DescribeClientQuotasResponse::default();
     (response.error_code, response.error_message) = Refusal::fields(&found);
     response.with_entries(found.ok())
 }

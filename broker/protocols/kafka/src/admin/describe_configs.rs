@@ -47,8 +47,8 @@ pub(crate) async fn describe_configs(
     cx: &Context,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let (mut response, within_limit) =
-        (DescribeConfigsResponse::default(), check_count(request.resources.len(), ITEMS_MAX));
+    let mut response = DescribeConfigsResponse::default();
+    let within_limit = check_count(request.resources.len(), ITEMS_MAX);
     for resource in &request.resources {
         let configs = match within_limit.clone() {
             Ok(()) => describe(cx, resource).await,
@@ -133,7 +133,8 @@ pub(super) fn topic_configs(inherited: Inherited, record: &TopicRecord) -> Vec<D
 /// The limits of this broker and, for a client with a grant on its namespace, the defaults of new topics there.
 fn broker_configs(cx: &Context) -> Result<Vec<Described>, Refusal> {
     let admin = cx.session.admin(Permission::Authenticated, &Resource::Cluster)?;
-    let (config, node) = (cx.shared.core.config(), cx.ports.nodes.own());
+    let config = cx.shared.core.config();
+    let node = cx.ports.nodes.own();
     let ports = [("PLAINTEXT", &node.endpoints.plain), ("SSL", &node.endpoints.tls)];
     let mut listeners: Vec<_> =
         ports.iter().filter_map(|(name, port)| Some(format!("{name}://{}", port.as_ref()?))).collect();
@@ -149,7 +150,8 @@ fn broker_configs(cx: &Context) -> Result<Vec<Described>, Refusal> {
         ("transaction.max.timeout.ms", Kind::Int(1), config.transaction_timeout_max_ms.to_string()),
     ];
     if cx.session.allows(Permission::Namespace(NamespaceOperation::GetTopics), &cx.namespace_resource()) {
-        let (rule, inherited) = (admin.namespaces().auto_creation(&cx.namespace)?, inherited(cx, &admin));
+        let rule = admin.namespaces().auto_creation(&cx.namespace)?;
+        let inherited = inherited(cx, &admin);
         values.push(("auto.create.topics.enable", Kind::Boolean, rule.allowed.to_string()));
         values.push(("num.partitions", Kind::Int(1), rule.partitions.unwrap_or(1).to_string()));
         for default in topic_configs(inherited, &inherited.new_record(Configs::new(), 1)?) {

@@ -53,7 +53,8 @@ fn check_count(items: usize, max: usize) -> Result<(), Refusal> {
 
 /// The distinct items of a request. An item is refused if it is repeated, or if there are too many.
 fn distinct<T, K: Eq + Hash>(items: &[T], key: impl Fn(&T) -> K) -> Vec<(&T, Result<(), Refusal>)> {
-    let (mut counts, within_limit) = (HashMap::<K, usize>::new(), check_count(items.len(), ITEMS_MAX));
+    let mut counts = HashMap::<K, usize>::new();
+    let within_limit = check_count(items.len(), ITEMS_MAX);
     items.iter().for_each(|item| *counts.entry(key(item)).or_default() += 1);
     let check = |item| match counts.remove(&key(item))? {
         1 => Some((item, within_limit.clone())),

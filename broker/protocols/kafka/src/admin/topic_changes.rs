@@ -16,7 +16,8 @@ use kafka_protocol::messages::{
 };
 
 pub(crate) async fn delete_topics(cx: &Context, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
-    let (mut topics, mut response) = (request.topics, DeleteTopicsResponse::default());
+    let mut topics = request.topics;
+    let mut response = DeleteTopicsResponse::default();
     topics.extend(
         request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name))),
     );
@@ -84,7 +85,8 @@ pub(crate) async fn create_partitions(
 async fn grow(cx: &Context, wanted: &CreatePartitionsTopic, validate_only: bool) -> Result<(), Refusal> {
     let (admin, info) =
         read_topic(cx, &wanted.name, Permission::TopicPolicy(PolicyOperation::Write("partitions"))).await?;
-    let (current, count) = (info.partitions, u32::try_from(wanted.count).unwrap_or(0));
+    let current = info.partitions;
+    let count = u32::try_from(wanted.count).unwrap_or(0);
     if !info.is_partitioned {
         return Err(Refusal::new(
             ResponseError::InvalidPartitions,

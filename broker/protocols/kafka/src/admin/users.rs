@@ -36,8 +36,8 @@ pub(crate) async fn describe_users(
     cx: &Context,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    let (asked, mut response) =
-        (request.users.unwrap_or_default(), DescribeUserScramCredentialsResponse::default());
+    let asked = request.users.unwrap_or_default();
+    let mut response = DescribeUserScramCredentialsResponse::default();
     let users = async {
         check_count(asked.len(), ITEMS_MAX)?;
         Ok(cluster_admin(cx, Operation::Describe)?.namespaces().logins().users(cx.namespace.tenant()).await?)
@@ -120,8 +120,8 @@ pub(crate) async fn alter_users(
             *user = Err(refusal);
         }
     }
-    let (within_limit, mut response) =
-        (check_count(users.len(), ITEMS_MAX), AlterUserScramCredentialsResponse::default());
+    let within_limit = check_count(users.len(), ITEMS_MAX);
+    let mut response = AlterUserScramCredentialsResponse::default();
     for (name, changes) in users {
         let mut result = AlterUserScramCredentialsResult::default().with_user(name.clone());
         (result.error_code, result.error_message) =
@@ -134,8 +134,8 @@ pub(crate) async fn alter_users(
 /// An ACL on the namespace is not enough, because a user's name counts in the whole tenant.
 async fn alter(cx: &Context, name: &str, changes: Result<Changes, Refusal>) -> Result<(), Refusal> {
     let admin = cx.session.admin(Permission::TenantAdmin, &cx.namespace_resource());
-    let (admin, changes) =
-        (admin.map_err(|error| Refusal::new(ClusterAuthorizationFailed, error))?, changes?);
+    let admin = admin.map_err(|error| Refusal::new(ClusterAuthorizationFailed, error))?;
+    let changes = changes?;
     let store = async {
         admin.require_level(Level::ACCESS_CONTROL, "managing users").await.map_err(invalid_request)?;
         let mut is_missing = false;

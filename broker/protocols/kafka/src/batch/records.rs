@@ -42,7 +42,9 @@ fn take<'a: 'h, 'h>(
 ) -> Option<Record<'h>> {
     let body = &mut nullable(input)??.get(1..)?;
     let own_time = batch.base_time.wrapping_add(long(body)?);
-    let (nth, key, value) = (u32::try_from(number(body)?).ok()?, nullable(body)?, nullable(body)?);
+    let nth = u32::try_from(number(body)?).ok()?;
+    let key = nullable(body)?;
+    let value = nullable(body)?;
     headers.clear();
     for _ in 0..number(body).filter(|count| (0..=HEADERS_MAX).contains(count))? {
         headers.push((str::from_utf8(nullable(body)??).ok()?, nullable(body)?));
@@ -57,7 +59,8 @@ pub(crate) fn for_each(
     mut plain: &[u8],
     mut visit: impl FnMut(&Record<'_>, &[u8]),
 ) -> Result<(), BatchError> {
-    let (mut headers, mut previous) = (Vec::new(), None);
+    let mut headers = Vec::new();
+    let mut previous = None;
     for _ in 0..batch.records {
         let start = plain;
         let record =
@@ -83,9 +86,11 @@ pub(crate) fn push(batch: &mut BatchHeader, body: &mut Vec<u8>, record: &Record<
     if batch.records == 0 {
         batch.base_time = time;
     }
-    (batch.records, batch.max_time) = (batch.records + 1, batch.max_time.max(time));
+    batch.records = batch.records + 1;
+    batch.max_time = batch.max_time.max(time);
     let bare = |number: i64| (zigzag(number), &[][..]);
-    let (time_delta, count) = (time.wrapping_sub(batch.base_time), record.headers.len() as i64);
+    let time_delta = time.wrapping_sub(batch.base_time);
+    let count = record.headers.len() as i64;
     let headers =
         record.headers.iter().flat_map(|(name, value)| [field(Some(name.as_bytes())), field(*value)]);
     let fields = [

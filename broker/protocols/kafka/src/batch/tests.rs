@@ -22,8 +22,8 @@ const RECORDS: [Record<'static>; 3] = [
 ];
 
 fn batch(codec: u16, change: impl FnOnce(&mut BatchHeader)) -> Bytes {
-    let (mut header, mut body) =
-        (BatchHeader { attributes: codec, last_delta: 2, ..BatchHeader::EMPTY }, Vec::new());
+    let mut header = BatchHeader { attributes: codec, last_delta: 2, ..BatchHeader::EMPTY };
+    let mut body = Vec::new();
     RECORDS.iter().for_each(|record| records::push(&mut header, &mut body, record));
     change(&mut header);
     header.seal(&compression::compress(&header, body).unwrap())

@@ -71,13 +71,14 @@ pub(crate) fn validate(bytes: &Bytes, rules: Rules, plain_bytes_max: usize) -> R
     if rules.refuses_zstd && sent.attributes & CODEC == ZSTD {
         return Err(BatchError::UnknownCodec);
     }
-    let (mut header, body) =
-        (BatchHeader { attributes: sent.attributes & !LOG_APPEND_TIME, ..sent }, &bytes[HEADER_LEN..]);
+    let mut header = BatchHeader { attributes: sent.attributes & !LOG_APPEND_TIME, ..sent };
+    let body = &bytes[HEADER_LEN..];
     check_framing(&header, body)?;
-    let (mut max_time, mut checked) = (None, Ok(()));
+    let mut max_time = None;
+    let mut checked = Ok(());
     records::for_each(&header, &decompress(&header, body, plain_bytes_max)?, |record, encoded| {
-        (max_time, checked) =
-            (max_time.max(record.time_ms), checked.and(rules.check(&header, record, encoded)));
+        max_time = max_time.max(record.time_ms);
+        checked = checked.and(rules.check(&header, record, encoded));
     })?;
     checked?;
     // Some clients do not fill in the highest time, which the search by time needs.

@@ -37,7 +37,8 @@ pub(super) struct Brokers(pub(super) Vec<Broker>);
 impl Brokers {
     pub(super) fn of(cx: &Context) -> Self {
         if let Some(listener) = cx.relay() {
-            let (host, port) = (listener.advertised.host.clone().into(), listener.advertised.port.into());
+            let host = listener.advertised.host.clone().into();
+            let port = listener.advertised.port.into();
             return Self(vec![Broker {
                 id: BrokerId(cx.node_id()),
                 host,
@@ -106,10 +107,12 @@ pub(crate) async fn find_coordinator(
     cx: &Context,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    let (brokers, mut response) = (Brokers::of(cx), FindCoordinatorResponse::default());
+    let brokers = Brokers::of(cx);
+    let mut response = FindCoordinatorResponse::default();
     if cx.version < 4 {
         let found = describe_coordinator(coordinator(cx, &brokers, request.key_type, &request.key).await);
-        (response.error_code, response.error_message) = (found.error_code, found.error_message);
+        response.error_code = found.error_code;
+        response.error_message = found.error_message;
         return response.with_node_id(found.node_id).with_host(found.host).with_port(found.port);
     }
     for key in request.coordinator_keys {

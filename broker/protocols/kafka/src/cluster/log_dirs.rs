@@ -35,7 +35,8 @@ async fn sizes(cx: &Context, admin: &Admin) -> HashMap<TopicName, u64> {
 }
 
 async fn topics(cx: &Context, request: DescribeLogDirsRequest) -> Result<Vec<DescribeLogDirsTopic>, Refusal> {
-    let (admin, catalog) = (cluster_admin(cx, Operation::Describe)?, &cx.shared.catalog);
+    let admin = cluster_admin(cx, Operation::Describe)?;
+    let catalog = &cx.shared.catalog;
     let wanted = request.topics.as_ref().map(|topics| {
         let partitions =
             topics.iter().flat_map(|it| it.partitions.iter().map(|index| (it.topic.as_str(), *index)));
@@ -45,7 +46,9 @@ async fn topics(cx: &Context, request: DescribeLogDirsRequest) -> Result<Vec<Des
     let all = catalog.list(&cx.namespace).await?;
     let names: Vec<TopicName> = all.iter().flat_map(|info| info.partition_names()).cloned().collect();
     let mut leaders = catalog.topology.leaders(&cx.namespace, &names).await.into_iter();
-    let (sizes, own, mut topics) = (sizes(cx, &admin).await, &cx.ports.nodes.own().broker, Vec::new());
+    let sizes = sizes(cx, &admin).await;
+    let own = &cx.ports.nodes.own().broker;
+    let mut topics = Vec::new();
     for info in all {
         let mut partitions = Vec::new();
         for ((name, index), leader) in info.partition_names().iter().zip(0..).zip(&mut leaders) {
@@ -88,8 +91,8 @@ pub(crate) async fn alter_log_dirs(
     cx: &Context,
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
-    let (allowed, mut results) =
-        (cluster_admin(cx, Operation::Alter).map(drop).map_err(|it| it.error), Vec::new());
+    let allowed = cluster_admin(cx, Operation::Alter).map(drop).map_err(|it| it.error);
+    let mut results = Vec::new();
     for directory in request.dirs {
         let target =
             allowed.and((*directory.path == *DIRECTORY).then_some(()).ok_or(ResponseError::LogDirNotFound));

@@ -134,7 +134,8 @@ pub(crate) async fn metadata(cx: &Context, request: MetadataRequest) -> Metadata
     let partitions: Vec<TopicName> =
         found.iter().flat_map(|(_, found)| found).flat_map(|info| info.partition_names()).cloned().collect();
     let mut leaders = cx.shared.catalog.topology.leaders(&cx.namespace, &partitions).await.into_iter();
-    let (brokers, mut response) = (Brokers::of(cx), MetadataResponse::default());
+    let brokers = Brokers::of(cx);
+    let mut response = MetadataResponse::default();
     for (wanted, found) in found {
         let mut topic = MetadataResponseTopic::default();
         topic.error_code = found.as_ref().err().map_or(0, ResponseError::code);
@@ -180,8 +181,8 @@ pub(crate) async fn describe_partitions(
     } else {
         find_each(cx, names.into_iter().map(Wanted::Name).collect(), None).await
     };
-    let (cursor, mut response) =
-        (request.cursor.unwrap_or_default(), DescribeTopicPartitionsResponse::default());
+    let cursor = request.cursor.unwrap_or_default();
+    let mut response = DescribeTopicPartitionsResponse::default();
     let mut left = request.response_partition_limit.clamp(1, PAGE_MAX) as usize;
     for (wanted, found) in found {
         let Wanted::Name(name) = wanted else { continue };

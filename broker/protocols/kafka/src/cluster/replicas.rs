@@ -45,7 +45,8 @@ pub(crate) async fn reassign(
     cx: &Context,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
-    let (brokers, mut response) = (Brokers::of(cx), AlterPartitionReassignmentsResponse::default());
+    let brokers = Brokers::of(cx);
+    let mut response = AlterPartitionReassignmentsResponse::default();
     response.allow_replication_factor_change = request.allow_replication_factor_change;
     (response.error_code, response.error_message) = Refusal::fields(&cluster_admin(cx, Operation::Alter));
     if response.error_code != 0 {
@@ -77,7 +78,8 @@ pub(crate) async fn reassign(
 
 /// As in Kafka, a request for all partitions lists only those that needed an election.
 pub(crate) async fn elect_leaders(cx: &Context, request: ElectLeadersRequest) -> ElectLeadersResponse {
-    let (brokers, mut response) = (Brokers::of(cx), ElectLeadersResponse::default());
+    let brokers = Brokers::of(cx);
+    let mut response = ElectLeadersResponse::default();
     let allowed = cluster_admin(cx, Operation::Alter).map(drop);
     if cx.version >= 1 {
         response.error_code = Refusal::fields(&allowed).0;

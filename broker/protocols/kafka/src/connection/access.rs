@@ -185,7 +185,8 @@ impl<'a> Access<'a> {
         {
             return Err(AuthError::Refused("the role and namespace of an open connection cannot change"));
         }
-        (cx.session, cx.namespace) = (login.session().clone(), namespace);
+        cx.session = login.session().clone();
+        cx.namespace = namespace;
         self.permit.inspect(|it| it.set_active());
         self.listed().inspect(|it| it.identify("kafka", &cx.session.principal().role()));
         let expires_ms = login.expires_ms();

@@ -45,7 +45,8 @@ impl Frames {
     /// Reads until `wanted` bytes are buffered, at most [`BUFFER_MAX`]. Cancel-safe.
     async fn fill(&mut self, wanted: usize) -> Result<(), End> {
         while self.buffered().len() < wanted {
-            let (filled, capacity) = (self.buffer.len(), self.buffer.capacity());
+            let filled = self.buffer.len();
+            let capacity = self.buffer.capacity();
             self.buffer.drain(..std::mem::take(&mut self.start));
             if filled == capacity && capacity < BUFFER_MAX {
                 self.buffer.reserve_exact(2 * capacity - self.buffer.len());
@@ -76,7 +77,8 @@ impl Frames {
         let capacity_after = |received: usize| size.min(FRAME_START.max(FRAME_GROWTH * received));
         self.start += 4;
         let received = size.min(self.buffered().len());
-        let (mut frame, mut permits) = (Vec::with_capacity(capacity_after(received)), Vec::new());
+        let mut frame = Vec::with_capacity(capacity_after(received));
+        let mut permits = Vec::new();
         frame.extend_from_slice(&self.buffered()[..received]);
         self.start += received;
         while frame.len() < size {

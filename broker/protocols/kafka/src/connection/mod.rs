@@ -106,11 +106,15 @@ pub(crate) async fn serve(
     origin: (Entrance, SocketAddr),
     permit: &ConnectionPermit,
 ) {
-    let (core, ports, address) = (server.0.core.clone(), server.1.clone(), origin.1);
-    let (_open, (access, logins)) =
-        (ports.metrics.count_connection(), Access::new(stream.peer_certificate(), permit));
-    let ((read, write), meter) = (stream.into_split(), &permit.connection().meter);
-    let (read, write) = (meter.clone().wrap(read), meter.clone().wrap(write));
+    let core = server.0.core.clone();
+    let ports = server.1.clone();
+    let address = origin.1;
+    let _open = ports.metrics.count_connection();
+    let (access, logins) = Access::new(stream.peer_certificate(), permit);
+    let (read, write) = stream.into_split();
+    let meter = &permit.connection().meter;
+    let read = meter.clone().wrap(read);
+    let write = meter.clone().wrap(write);
     let mut connection = Connection::new(server, (Box::new(read), Box::new(write)), origin, access);
     let peer = connection.peer.clone();
     let end = tokio::select! {
@@ -159,15 +163,16 @@ fn serve_relayed(server: Server, mut stream: PeerStream) -> BoxFuture<'static, (
         let hello = tokio::time::timeout(core.config().handshake_timeout(), Hello::read(&mut stream)).await;
         let Ok(Some(Hello { caller, namespace, address, software })) = hello else { return };
         let Ok(session) = Session::of_caller(&core, caller).await else { return };
-        let ((read, write), entrance) =
-            (tokio::io::split(stream), Entrance::Relayed(CancellationToken::new()));
+        let (read, write) = tokio::io::split(stream);
+        let entrance = Entrance::Relayed(CancellationToken::new());
         let mut connection = Connection::new(
             server,
             (Box::new(read), Box::new(write)),
             (entrance, address),
             Access::relayed(),
         );
-        (connection.cx.session, connection.cx.namespace) = (session, namespace);
+        connection.cx.session = session;
+        connection.cx.namespace = namespace;
         connection.peer.copy_software(software);
         let end = core.tasks().token().child_token().run_until_cancelled(connection.run()).await;
         tracing::debug!(%address, ?end, "relayed Kafka connection ended");
@@ -275,7 +280,8 @@ impl<'a> Connection<'a> {
     }
 
     async fn handle(&mut self, request: Request) -> Result<(), End> {
-        let (cx, peer) = (&mut self.cx, self.peer.clone());
+        let cx = &mut self.cx;
+        let peer = self.peer.clone();
         // The broker that relays a client counts its requests.
         if !cx.is_relayed() {
             cx.ports.metrics.count_request(request.api.key);
@@ -315,7 +321,8 @@ impl<'a> Connection<'a> {
         }
         let pause = produce_quota.charge(cx, body.len());
         let request: ProduceRequest = wire::decode(body, version)?;
-        let (expects_answer, queued) = (request.acks != 0, producers.start(cx, request));
+        let expects_answer = request.acks != 0;
+        let queued = producers.start(cx, request);
         let produced = tokio::select! {
             biased;
             produced = responses.send_during(queued) => produced?,

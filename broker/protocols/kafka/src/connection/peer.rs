@@ -60,7 +60,8 @@ impl Peer {
 
     /// Completes when no request has run for [`IDLE_TIMEOUT`]. That includes a client that reads no responses.
     pub(super) async fn idle(&self) {
-        let (mut seen, mut idle_checks) = (0, 0);
+        let mut seen = 0;
+        let mut idle_checks = 0;
         while idle_checks < IDLE_CHECKS {
             tokio::time::sleep(IDLE_TIMEOUT / IDLE_CHECKS).await;
             let now = self.activity.load(Relaxed);

@@ -92,7 +92,8 @@ impl Relay {
                 .ok()?
                 .ok()?
         };
-        let (caller, software) = (cx.session.to_caller(), cx.client.version().to_owned());
+        let caller = cx.session.to_caller();
+        let software = cx.client.version().to_owned();
         let hello = serde_json::to_vec(&Hello {
             caller,
             namespace: cx.namespace.clone(),
@@ -151,7 +152,9 @@ impl Relay {
         (api, waits): ((ApiKey, i16), bool),
         requests: Vec<(Target, Bytes)>,
     ) -> Result<Vec<Bytes>, End> {
-        let (mut targets, mut pending, mut responses) = (Vec::new(), Vec::new(), Vec::new());
+        let mut targets = Vec::new();
+        let mut pending = Vec::new();
+        let mut responses = Vec::new();
         for (target, body) in requests {
             pending.push(self.send(cx, &target, api, &body).await?);
             targets.push(target);

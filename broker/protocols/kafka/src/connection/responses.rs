@@ -117,7 +117,9 @@ impl Responses {
         while let Some(first) = self.in_flight.front_mut()
             && let Poll::Ready(produced) = first.produced.as_mut().poll(task)
         {
-            let (header, version, throttle_ms) = (first.header, first.version, first.throttle_ms);
+            let header = first.header;
+            let version = first.version;
+            let throttle_ms = first.throttle_ms;
             self.in_flight.pop_front();
             let body = match produced {
                 Produced::Respond(response) => {

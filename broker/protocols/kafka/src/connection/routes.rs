@@ -80,10 +80,11 @@ async fn split<R: ByTopic>(
     mut request: R,
     index: fn(&R::Partition) -> i32,
 ) -> Result<BTreeMap<Target, R>, End> {
-    let (topics, mut parts) = (std::mem::take(request.topics()), BTreeMap::new());
+    let topics = std::mem::take(request.topics());
+    let mut parts = BTreeMap::new();
     for mut topic in topics {
-        let (partitions, mut by_target) =
-            (std::mem::take(R::partitions(&mut topic)), BTreeMap::<_, Vec<_>>::new());
+        let partitions = std::mem::take(R::partitions(&mut topic));
+        let mut by_target = BTreeMap::<_, Vec<_>>::new();
         let leaders = leaders(cx, R::key(&topic), partitions.iter().map(index).collect()).await;
         for (partition, leader) in partitions.into_iter().zip(leaders) {
             by_target.entry(relay.reach(cx, leader).await?).or_default().push(partition);
@@ -140,9 +141,11 @@ pub(super) async fn produce(
     cx: &Context,
     body: Bytes,
 ) -> Result<BoxFuture<'static, Produced>, End> {
-    let (request, version): (ProduceRequest, _) = (wire::decode(body, cx.version)?, cx.version);
+    let request: ProduceRequest = wire::decode(body, cx.version)?;
+    let version = cx.version;
     // A client without acknowledgements must still be disconnected after a failure.
-    let (is_silent, acks) = (request.acks == 0, if request.acks == 0 { 1 } else { request.acks });
+    let is_silent = request.acks == 0;
+    let acks = if request.acks == 0 { 1 } else { request.acks };
     let mut pending = Vec::new();
     for (target, body) in
         encode_parts(split(relay, cx, request.with_acks(acks), |it| it.index).await?, version)?
@@ -324,7 +327,8 @@ impl Call<'_> {
 
     /// A client that may not describe the group or id must not have its bundle assigned. It gets its error from this broker.
     async fn coordinator(&mut self, kind: Coordinator, name: &str) -> Result<Target, End> {
-        let (cx, describe) = (self.cx, geminga_broker_auth::Permission::Acl(Operation::Describe));
+        let cx = self.cx;
+        let describe = geminga_broker_auth::Permission::Acl(Operation::Describe);
         let member = match kind {
             Coordinator::Group if cx.allows_group(name) => {
                 cx.shared.groups.coordinator(&cx.namespace, name).await.ok()
@@ -341,7 +345,8 @@ impl Call<'_> {
 
     /// Passes on a request that starts with strings, of which the one at `place` names its coordinator.
     async fn whole(mut self, kind: Coordinator, place: usize) -> Result<Vec<Bytes>, End> {
-        let (mut rest, mut name) = (self.body.clone(), Bytes::new());
+        let mut rest = self.body.clone();
+        let mut name = Bytes::new();
         for _ in 0..=place {
             // The lengths have been checked.
             let length = match self.is_flexible() {
@@ -363,14 +368,17 @@ impl Call<'_> {
         items: fn(&mut R) -> &mut Vec<T>,
         name: fn(&T) -> &StrBytes,
     ) -> Result<Vec<Bytes>, End> {
-        let (mut request, mut parts) = (self.decode()?, BTreeMap::new());
+        let mut request = self.decode()?;
+        let mut parts = BTreeMap::new();
         for item in std::mem::take(items(&mut request)) {
             let target = self.coordinator(kind, name(&item)).await?;
             items(parts.entry(target).or_insert_with(|| request.clone())).push(item);
         }
         let responses = self.ask(false, encode_parts(parts, self.cx.version)?).await?;
         let throttle_bytes = if (self.key, self.cx.version) == (ApiKey::DescribeGroups, 0) { 0 } else { 4 };
-        let (mut writer, mut count, mut lists) = (wire::Writer::new(self.is_flexible(), 256), 0, Vec::new());
+        let mut writer = wire::Writer::new(self.is_flexible(), 256);
+        let mut count = 0;
+        let mut lists = Vec::new();
         for mut response in responses {
             response.advance(throttle_bytes);
             count += match self.is_flexible() {
@@ -410,7 +418,8 @@ impl Call<'_> {
 
     /// Keeps the client's share session, and names all its partitions in each ShareFetch to the leaders.
     async fn share(self) -> Result<Vec<Bytes>, End> {
-        let (is_fetch, version) = (self.key == ApiKey::ShareFetch, self.cx.version);
+        let is_fetch = self.key == ApiKey::ShareFetch;
+        let version = self.cx.version;
         let mut request = if is_fetch { self.decode()? } else { self.decode::<ShareAcknowledgeRequest>()?.0 };
         let Self { relay, cx, .. } = self;
         let encode = |answer: Answer| {
@@ -427,9 +436,10 @@ impl Call<'_> {
         relay.turn = relay.turn.wrapping_add(1);
         let count = parts.len() as i32;
         for (part, rank) in parts.values_mut().zip(relay.turn % count as usize..) {
-            let (records, rank) = (request.base.max_records.max(0), rank as i32 % count);
-            (part.base.max_records, part.base.max_bytes) =
-                (records / count + i32::from(rank < records % count), part.base.max_bytes / count);
+            let records = request.base.max_records.max(0);
+            let rank = rank as i32 % count;
+            part.base.max_records = records / count + i32::from(rank < records % count);
+            part.base.max_bytes = part.base.max_bytes / count;
         }
         let waits = parts.values().all(|it| it.base.max_records > 0);
         parts
@@ -460,8 +470,8 @@ const TURN_MS: i32 = 50;
 
 /// Applies a request to its session. A fetch then names all partitions of that.
 fn advance_session(relay: &mut Relay, request: &mut ShareFetchRequest) -> Result<(), ResponseError> {
-    let (key, epoch) =
-        (request.session_key().ok_or(ResponseError::InvalidRequest)?, request.base.share_session_epoch);
+    let key = request.session_key().ok_or(ResponseError::InvalidRequest)?;
+    let epoch = request.base.share_session_epoch;
     request.check_epoch(relay.share_sessions.get(&key).map(|it| it.0))?;
     let known = relay.share_sessions.remove(&key).filter(|_| epoch != OPENING_EPOCH);
     if relay.share_sessions.len() >= SESSIONS_MAX {

@@ -52,7 +52,9 @@ impl Partition {
 
     /// Discards everything that has been read.
     pub(super) fn refuse(&mut self, code: ResponseError) {
-        (self.error, self.reader, self.bounds) = (Some(code), None, None);
+        self.error = Some(code);
+        self.reader = None;
+        self.bounds = None;
         self.batches.clear();
     }
 
@@ -94,8 +96,8 @@ impl Partition {
                 self.is_full = true;
                 return;
             }
-            (self.query.from, self.query.bytes_max) =
-                (indexes.end, self.query.bytes_max.saturating_sub(size));
+            self.query.from = indexes.end;
+            self.query.bytes_max = self.query.bytes_max.saturating_sub(size);
             self.batches.push((indexes.start, batch));
             *total += size;
         }

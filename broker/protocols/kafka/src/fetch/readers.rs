@@ -43,7 +43,8 @@ impl Readers {
             Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
         let mut authorized = Vec::with_capacity(request.topics.len());
         for asked in &request.topics {
-            let (topic, start) = (authorize(cx, asked).await, partitions.len());
+            let topic = authorize(cx, asked).await;
+            let start = partitions.len();
             self.add_topic(cx, asked, &topic, request.isolation_level != 0, &mut partitions).await;
             authorized.extend(topic.map(|topic| (topic, start..partitions.len())));
         }
@@ -79,7 +80,8 @@ impl Readers {
         let (id, prefers_compacted) =
             topic.as_ref().map_or((Uuid::nil(), false), |it| (it.id, it.settings.reads_compacted));
         all.extend(asked.partitions.iter().map(|asked| {
-            let (key, bytes_max) = ((id, asked.partition), asked.partition_max_bytes.max(0) as usize);
+            let key = (id, asked.partition);
+            let bytes_max = asked.partition_max_bytes.max(0) as usize;
             let reader =
                 self.0.remove(&key).and_then(|(mut reader, _)| reader.recent_bounds().map(|_| reader));
             let query =
@@ -117,7 +119,8 @@ async fn open(cx: &Context, topic: &TopicInfo, partition: &mut Partition) {
 
 /// Reads until the response has enough bytes, a partition is full or has failed, or the wait is over.
 async fn collect(cx: &Context, request: &FetchRequest, partitions: &mut [Partition]) {
-    let (clock, mut total) = (cx.shared.core.clock(), 0);
+    let clock = cx.shared.core.clock();
+    let mut total = 0;
     let deadline = clock.mono() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
     let total_max = (request.max_bytes.max(1) as usize).min(RESPONSE_BYTES_MAX);
     loop {
@@ -156,15 +159,17 @@ async fn read_once(
 ) {
     let mut rest = partitions.iter_mut();
     loop {
-        let (mut room, mut reads) = (total_max.saturating_sub(*total), Vec::new());
+        let mut room = total_max.saturating_sub(*total);
+        let mut reads = Vec::new();
         while room > 0 && reads.len() < CONCURRENCY {
             let Some(partition) = rest.find(|it| it.readable_at().is_some_and(|at| at <= now)) else { break };
             let bytes_max = partition.query.bytes_max.min(room);
             room -= bytes_max;
             reads.push(async move { (partition.read(cx, bytes_max).await, partition) });
         }
+        let before = *total;
         // When the room is used up, further partitions would be read only to be left out.
-        let (before, is_tight) = (*total, room == 0);
+        let is_tight = room == 0;
         if reads.is_empty() {
             return;
         }

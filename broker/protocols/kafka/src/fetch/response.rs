@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn every_version_matches_the_codec() {
-        let (name, id) = (StrBytes::from_static_str("t"), Uuid::from_u128(9));
+        let name = StrBytes::from_static_str("t");
+        let id = Uuid::from_u128(9);
         let batches = [10, 5000].map(|size| BatchHeader::EMPTY.seal(&vec![1; size]));
         let partitions = [Partition {
             key: (id, 3),

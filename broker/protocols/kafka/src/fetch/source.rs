@@ -72,7 +72,8 @@ impl Source {
                 end,
             })));
         }
-        let (name, logs) = (topic.partition(index)?, Logs(&cx.session));
+        let name = topic.partition(index)?;
+        let logs = Logs(&cx.session);
         let reader = async {
             if !reads {
                 return logs.describe(&name).await;

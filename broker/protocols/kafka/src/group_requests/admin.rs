@@ -177,7 +177,8 @@ fn consumer_group(consumer: &Consumer) -> ConsumerGroup {
         Assignment::default().with_topic_partitions(by_topic(partitions).into_iter().map(topic).collect())
     };
     let members = consumer.members.values().map(|member| {
-        let (identity, subscription) = (&member.identity, &member.settings.subscription);
+        let identity = &member.identity;
+        let subscription = &member.settings.subscription;
         Member::default()
             .with_member_id(text(&identity.id))
             .with_instance_id(identity.instance_id.as_deref().map(text))

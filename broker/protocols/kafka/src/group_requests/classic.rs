@@ -98,7 +98,8 @@ async fn try_join(cx: &Context, request: &JoinGroupRequest, id: &str) -> GroupRe
     let is_mixed =
         coordinator.run_now(&request.group_id, |it, _| Ok(it.consumer().is_ok() && it.has_members()))?;
     let resolved = if is_mixed { Some(resolve(cx, &row).await?) } else { None };
-    let (protocol_type, is_new) = (request.protocol_type.to_string(), request.member_id.is_empty());
+    let protocol_type = request.protocol_type.to_string();
+    let is_new = request.member_id.is_empty();
     let join = Join { row, protocol_type, is_new, version: cx.version, resolved };
     coordinator.wait(&request.group_id, |group, ticket, step| group.join(join, ticket, step)).await
 }
@@ -116,7 +117,8 @@ async fn resolve(cx: &Context, row: &ClassicRow) -> GroupResult<Resolved> {
     let known = look_up(cx, owned.iter().map(|it| it.0.to_owned()).collect()).await?;
     let by_id = owned.iter().filter_map(|(name, indexes)| Some((known[*name]?.0, indexes)));
     let owned = by_id.flat_map(|(id, indexes)| indexes.iter().map(move |index| (id, *index))).collect();
-    let (topics, role) = (resolve_readable(cx, &names).await?, label(&cx.session.principal().to_string()));
+    let topics = resolve_readable(cx, &names).await?;
+    let role = label(&cx.session.principal().to_string());
     Ok(Resolved { subscription: Subscription { names, role, ..Subscription::default() }, topics, owned })
 }
 

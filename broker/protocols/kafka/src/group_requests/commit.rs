@@ -66,7 +66,8 @@ impl Commit {
         leader_epoch: i32,
         metadata: Option<&str>,
     ) -> GroupResult {
-        let (info, metadata) = (with_partition(topic, index)?, metadata.unwrap_or_default());
+        let info = with_partition(topic, index)?;
+        let metadata = metadata.unwrap_or_default();
         if metadata.len() > OFFSET_METADATA_BYTES_MAX {
             return Err(ResponseError::OffsetMetadataTooLarge);
         }
@@ -105,7 +106,8 @@ pub(crate) async fn offset_commit(cx: &Context, request: OffsetCommitRequest) ->
     for topic in request.topics {
         let found = commit.topic(cx, &topic.name).await;
         let partitions = topic.partitions.iter().map(|it| {
-            let (index, metadata) = (it.partition_index, it.committed_metadata.as_deref());
+            let index = it.partition_index;
+            let metadata = it.committed_metadata.as_deref();
             let added = commit.add(&found, index, it.committed_offset, it.committed_leader_epoch, metadata);
             OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(code(&added))
         });
@@ -128,8 +130,9 @@ pub(crate) async fn txn_offset_commit(
 ) -> TxnOffsetCommitResponse {
     let mut commit = Commit::new(cx, &request.group_id).await;
     if commit.coordinator.is_ok() {
-        let (id, producer, epoch) =
-            (&request.transactional_id, request.producer_id.0, request.producer_epoch);
+        let id = &request.transactional_id;
+        let producer = request.producer_id.0;
+        let epoch = request.producer_epoch;
         match verify_offset_commit(cx, id, producer, epoch, &request.group_id).await {
             Ok(transaction) => commit.transaction = Some(transaction),
             Err(error) => commit.coordinator = Err(error),
@@ -139,7 +142,8 @@ pub(crate) async fn txn_offset_commit(
     for topic in request.topics {
         let found = commit.topic(cx, &topic.name).await;
         let partitions = topic.partitions.iter().map(|it| {
-            let (index, metadata) = (it.partition_index, it.committed_metadata.as_deref());
+            let index = it.partition_index;
+            let metadata = it.committed_metadata.as_deref();
             let added = commit.add(&found, index, it.committed_offset, it.committed_leader_epoch, metadata);
             TxnOffsetCommitResponsePartition::default()
                 .with_partition_index(index)
@@ -170,7 +174,8 @@ async fn delete_offsets(
     request: &OffsetDeleteRequest,
 ) -> GroupResult<Vec<OffsetDeleteResponseTopic>> {
     let coordinator = coordinator_for(cx, Operation::Delete, &request.group_id).await?;
-    let (mut lookups, mut selected) = (Vec::new(), HashMap::new());
+    let mut lookups = Vec::new();
+    let mut selected = HashMap::new();
     for topic in &request.topics {
         let found = readable_topic(cx, &topic.name).await;
         if let Ok(info) = &found {

@@ -93,8 +93,10 @@ fn defect(request: &Request) -> Option<&'static str> {
 
 /// Also returns the heartbeat interval.
 async fn handle(cx: &Context, request: &Request) -> GroupResult<(Progress, u32)> {
-    let (name, epoch) = (request.group_id.as_str(), request.member_epoch);
-    let (id, instance_id) = (request.member_id.as_str(), request.instance_id.as_deref());
+    let name = request.group_id.as_str();
+    let epoch = request.member_epoch;
+    let id = request.member_id.as_str();
+    let instance_id = request.instance_id.as_deref();
     let coordinator = coordinator(cx, name).await?;
     if request.server_assignor.as_ref().is_some_and(|it| Assignor::parse(it).is_none()) {
         return Err(ResponseError::UnsupportedAssignor);
@@ -128,7 +130,8 @@ async fn handle(cx: &Context, request: &Request) -> GroupResult<(Progress, u32)>
             .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)))
             .collect()
     });
-    let (identity, is_complete) = (identity(cx, id, instance_id), has_all_fields(request));
+    let identity = identity(cx, id, instance_id);
+    let is_complete = has_all_fields(request);
     let beat = Heartbeat { identity, epoch, settings, topics, owned, is_complete, classic: None };
     let classic_topics =
         |group: &mut Group| group.classic().map(|it| migration::topic_names(it)).unwrap_or_default();

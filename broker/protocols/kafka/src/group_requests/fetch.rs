@@ -23,7 +23,8 @@ pub(crate) async fn offset_fetch(cx: &Context, request: OffsetFetchRequest) -> O
     if cx.version < 8 {
         return fetch_single_group(cx, request).await;
     }
-    let (mut groups, mut seen) = (Vec::new(), HashSet::new());
+    let mut groups = Vec::new();
+    let mut seen = HashSet::new();
     for group in request.groups {
         if !seen.insert(group.group_id.0.clone()) {
             continue;
@@ -124,7 +125,8 @@ async fn fetch(
     wanted: Option<Found>,
     require_stable: bool,
 ) -> GroupResult<Found> {
-    let (coordinator, wants_all) = (coordinator_for(cx, Operation::Describe, name).await?, wanted.is_none());
+    let coordinator = coordinator_for(cx, Operation::Describe, name).await?;
+    let wants_all = wanted.is_none();
     let found = coordinator.run(name, |group, step| {
         group.check_fetch(sender)?;
         if require_stable {

@@ -69,7 +69,9 @@ fn defect(request: &Request) -> Option<&'static str> {
 
 /// Also returns the heartbeat interval.
 async fn handle(cx: &Context, request: &Request) -> GroupResult<(Progress, u32)> {
-    let (name, id, epoch) = (request.group_id.as_str(), request.member_id.as_str(), request.member_epoch);
+    let name = request.group_id.as_str();
+    let id = request.member_id.as_str();
+    let epoch = request.member_epoch;
     let coordinator = coordinator(cx, name).await?;
     require_level(cx).await?;
     // A member whose group has expired joins again after this error.
@@ -96,7 +98,8 @@ async fn handle(cx: &Context, request: &Request) -> GroupResult<(Progress, u32)>
         },
     };
     let (topics, names) = resolved.map(|(topics, names)| (Arc::new(topics), names)).unzip();
-    let (identity, is_complete) = (identity(cx, id, None), request.subscribed_topic_names.is_some());
+    let identity = identity(cx, id, None);
+    let is_complete = request.subscribed_topic_names.is_some();
     let beat = Heartbeat {
         identity,
         epoch,
@@ -127,7 +130,8 @@ fn updated(cx: &Context, mut settings: Settings, request: &Request) -> Settings 
 
 /// The topics of a member that exist, with their names. `__consumer_offsets` has no subscriptions.
 async fn resolve(cx: &Context, settings: &Settings) -> GroupResult<(Topics, Vec<String>)> {
-    let (mut topics, mut names) = (subscription::resolve(cx, &settings.subscription).await?, Vec::new());
+    let mut topics = subscription::resolve(cx, &settings.subscription).await?;
+    let mut names = Vec::new();
     for id in topics.keys().copied().collect::<Vec<_>>() {
         match cx.shared.catalog.by_id(&cx.namespace, id).await.map_err(lookup_error) {
             Ok(info) if !info.is_internal => names.push(info.name.to_string()),

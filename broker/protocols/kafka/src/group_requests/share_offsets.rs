@@ -32,7 +32,8 @@ pub(crate) async fn describe_share_offsets(
     cx: &Context,
     request: DescribeShareGroupOffsetsRequest,
 ) -> DescribeShareGroupOffsetsResponse {
-    let (mut groups, mut seen) = (Vec::new(), HashSet::new());
+    let mut groups = Vec::new();
+    let mut seen = HashSet::new();
     for group in request.0.groups {
         if seen.insert(group.group_id.clone()) {
             groups.push(ShareOffsets { topics: describe(cx, &group).await, group: group.group_id.0 });

@@ -117,7 +117,8 @@ impl GroupCoordinator {
         name: &str,
         event: impl FnOnce(&mut Group, &mut Step<'_>) -> T,
     ) -> GroupResult<(T, Write)> {
-        let (mut event, mut result) = (Some(event), None);
+        let mut event = Some(event);
+        let mut result = None;
         let write =
             self.apply_dyn(name, &mut |group, step| result = event.take().map(|it| it(group, step)))?;
         Ok((result.expect("the event has run"), write))
@@ -130,13 +131,15 @@ impl GroupCoordinator {
             return Err(ResponseError::NotCoordinator);
         }
         let is_full = self.shard.is_full() || state.reserved_ids >= RESERVED_IDS_MAX;
-        let (now, wall_ms) = (self.clock.mono(), self.clock.wall_ms());
+        let now = self.clock.mono();
+        let wall_ms = self.clock.wall_ms();
         let allows_new_rows = self.catalog.core.has_level(Level::EXTENDED_STATE);
         let mut step = Step { group: name, now, wall_ms, is_full, allows_new_rows, ..Step::default() };
         // The deletion of a missing group may still be in flight.
         let missing = || Entry { group: Group::default(), last_write: state.last_write.clone() };
         let Entry { group, last_write } = state.groups.entry(name.to_owned()).or_insert_with(missing);
-        let (reserved_before, epoch_before) = (group.reserved_ids(), group.row().epoch);
+        let reserved_before = group.reserved_ids();
+        let epoch_before = group.row().epoch;
         event(group, &mut step);
         state.reserved_ids = state.reserved_ids + group.reserved_ids() - reserved_before;
         if group.row().epoch > epoch_before {
@@ -147,7 +150,8 @@ impl GroupCoordinator {
             state.feed.iter_mut().for_each(|feed| feed.record(group, &step.changes, wall_ms));
             *last_write = Some(self.shard.write(step.changes).map(|it| it.is_ok()).boxed().shared());
             state.last_write.clone_from(last_write);
-            (state.version, state.measured) = (state.version + 1, None);
+            state.version = state.version + 1;
+            state.measured = None;
         }
         if !group.offsets.pending.is_empty() {
             self.has_pending.notify_one();

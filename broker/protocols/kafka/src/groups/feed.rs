@@ -101,8 +101,10 @@ impl Feed {
         find: impl Fn(&str) -> Option<&'a Group>,
         is_visible: &dyn Fn(&str) -> bool,
     ) -> FeedBatch {
-        let (mut header, mut body, mut first, mut next) =
-            (BatchHeader::EMPTY, Vec::new(), None, *self.end.borrow());
+        let mut header = BatchHeader::EMPTY;
+        let mut body = Vec::new();
+        let mut first = None;
+        let mut next = *self.end.borrow();
         for (&offset, ((name, partition), time_ms)) in
             self.by_offset.range(from..).filter(|it| is_visible(&it.1.0.0))
         {
@@ -119,7 +121,8 @@ impl Feed {
                     Some(group_value(&Classic::new(consumer.row.clone())))
                 }
             });
-            let (key, nth) = (key(name, partition.as_ref()), nth as u32);
+            let key = key(name, partition.as_ref());
+            let nth = nth as u32;
             let record = Record {
                 nth,
                 key: Some(&key),
@@ -174,7 +177,8 @@ fn group_value(Classic { row, members, .. }: &Classic) -> Vec<u8> {
     out.put_u64(row.written_ms);
     out.put_u32(members.len() as u32);
     for member in members.values() {
-        let (identity, host) = (&member.row.identity, format!("/{}", member.row.identity.host));
+        let identity = &member.row.identity;
+        let host = format!("/{}", member.row.identity.host);
         for text in
             [Some(&identity.id), identity.instance_id.as_ref(), Some(&identity.client_id), Some(&host)]
         {

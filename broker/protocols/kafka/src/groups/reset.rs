@@ -101,7 +101,8 @@ async fn plan_one(
     index: i32,
     target: ResetTarget,
 ) -> GroupResult<Option<OffsetChange>> {
-    let (partition, core) = (topic.partition(index)?, &coordinator.catalog.core);
+    let partition = topic.partition(index)?;
+    let core = &coordinator.catalog.core;
     let (first, end) = match coordinator.shard.bounds(&partition).await {
         Ok(bounds) => (bounds.first, bounds.end),
         Err(TopicError::NotFound(_)) => (0, 0),
@@ -128,12 +129,14 @@ pub(super) async fn store(
     name: &str,
     changes: Vec<OffsetChange>,
 ) -> Outcome<()> {
-    let (mut rows, mut moves) = (OffsetMap::new(), Vec::new());
+    let mut rows = OffsetMap::new();
+    let mut moves = Vec::new();
     for OffsetChange { topic: partition, to, .. } in changes {
         let Some(topic) = find_topic(coordinator, partition.base_local()).await? else {
             return Ok(Err(ResetRefusal::UnknownTopic(partition)));
         };
-        let (index, topic_id) = (partition.partition_index().unwrap_or(0) as i32, topic.id.as_bytes());
+        let index = partition.partition_index().unwrap_or(0) as i32;
+        let topic_id = topic.id.as_bytes();
         let row = OffsetRow {
             topic_id: Bytes::copy_from_slice(topic_id),
             offset: to as i64,

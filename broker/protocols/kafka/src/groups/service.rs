@@ -99,8 +99,8 @@ pub(crate) struct CopiedOffset {
 impl CopiedOffset {
     /// The source's leader epochs mean nothing here.
     fn into_row(self) -> (NamedPartition, OffsetRow) {
-        let (topic_id, Self { partition, offset, metadata, .. }) =
-            (Bytes::copy_from_slice(&self.topic_id), self);
+        let topic_id = Bytes::copy_from_slice(&self.topic_id);
+        let Self { partition, offset, metadata, .. } = self;
         (
             partition,
             OffsetRow {
@@ -192,7 +192,8 @@ fn shard_of(namespace: &NamespaceName, group: &str) -> ShardId {
 impl Groups {
     /// Lets this broker coordinate groups. Nothing runs until a shard is used.
     pub(crate) fn start(core: &Arc<Core>, catalog: Arc<Catalog>) -> Arc<Self> {
-        let (clock, tasks) = (core.clock().clone(), core.tasks().clone());
+        let clock = core.clock().clone();
+        let tasks = core.tasks().clone();
         let table = StateTable::register(core, Table::KafkaGroups, move |shard, rows| {
             GroupCoordinator::start(shard, &rows, catalog.clone(), clock.clone(), &tasks)
         });

@@ -64,7 +64,8 @@ pub(super) fn committed(data: PartitionData, from: u64) -> Result<Fetched> {
     let mut leader_epoch = None;
     // The last batch may be incomplete.
     while let Some(mut prefix) = rest.get(..LENGTH_END) {
-        let (offset, size) = (prefix.get_u64(), LENGTH_END + prefix.get_u32() as usize);
+        let offset = prefix.get_u64();
+        let size = LENGTH_END + prefix.get_u32() as usize;
         if size > rest.len() {
             break;
         }
@@ -185,8 +186,8 @@ mod tests {
 
     fn batch(offset: u64, attributes: u16, producer: i64, deltas: &[u32]) -> Vec<u8> {
         let last_delta = deltas.last().copied().unwrap_or(0);
-        let (mut header, mut body) =
-            (BatchHeader { attributes, producer, last_delta, ..BatchHeader::EMPTY }, Vec::new());
+        let mut header = BatchHeader { attributes, producer, last_delta, ..BatchHeader::EMPTY };
+        let mut body = Vec::new();
         for &nth in deltas {
             records::push(
                 &mut header,

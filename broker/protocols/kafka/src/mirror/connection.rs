@@ -44,8 +44,8 @@ impl Connection {
                     .map_err(|it| anyhow!(tls::explain(&it)))?,
                 None => Stream::Plain(socket),
             };
-            let ((input, output), versions) =
-                (stream.into_split(), [(ApiKey::ApiVersions as i16, 0..=0)].into());
+            let (input, output) = stream.into_split();
+            let versions = [(ApiKey::ApiVersions as i16, 0..=0)].into();
             let mut this = Self {
                 pipeline: Pipeline::new(Box::new(input), Box::new(output)),
                 address: address.clone(),
@@ -78,7 +78,8 @@ impl Connection {
             return self.authenticate(format!("\0{username}\0{password}")).await.map(drop);
         };
         let (login, first) = Login::start(scram, username);
-        let (challenge, password) = (self.authenticate(first).await?, password.clone());
+        let challenge = self.authenticate(first).await?;
+        let password = password.clone();
         let answer = link.shared.background.blocking(move || login.finish(&password, &challenge));
         let (last, expected) = answer.await?.map_err(anyhow::Error::msg)?;
         ensure!(self.authenticate(last).await? == expected, "the source does not know the password");

@@ -46,7 +46,8 @@ impl Mirrors {
         let this =
             Arc::new(Self { membership: Membership::of(&core), shared, ports, progress: Mutex::default() });
         core.register_mirrors(Arc::downgrade(&this) as Weak<dyn MirrorControl>);
-        let (task, stop) = (this.clone(), core.tasks().token());
+        let task = this.clone();
+        let stop = core.tasks().token();
         core.tasks().spawn("kafka mirrors", OnFailure::Log, async move {
             task.membership.draining.run_until_cancelled(stop.run_until_cancelled(task.supervise())).await;
         });
@@ -55,9 +56,10 @@ impl Mirrors {
 
     /// Runs one task for each stored mirror, and replaces it when its record changes.
     async fn supervise(self: &Arc<Self>) {
-        let (records, changed) =
-            (RecordCache::<Record>::new(self.membership.keys.mirror(None)), Arc::new(Notify::new()));
-        let (tasks, notify) = (self.shared.core.tasks(), changed.clone());
+        let records = RecordCache::<Record>::new(self.membership.keys.mirror(None));
+        let changed = Arc::new(Notify::new());
+        let tasks = self.shared.core.tasks();
+        let notify = changed.clone();
         let on_change = move || notify.notify_one();
         while let Err(error) = records.start(&self.membership.metadata, tasks, on_change.clone()).await {
             tracing::warn!(%error, "cannot read the mirrors; retrying");
@@ -71,7 +73,9 @@ impl Mirrors {
                     .remove(&stored.namespace)
                     .filter(|(old, _)| *old == stored)
                     .unwrap_or_else(|| {
-                        let (this, stop, record) = (self.clone(), CancellationToken::new(), stored.clone());
+                        let this = self.clone();
+                        let stop = CancellationToken::new();
+                        let record = stored.clone();
                         let guard = stop.clone().drop_guard();
                         tasks.spawn(format!("mirror of {}", stored.namespace), OnFailure::Log, async move {
                             stop.run_until_cancelled(this.run(record)).await;
@@ -142,7 +146,8 @@ impl Mirrors {
 
     /// Reads a mirror from the store. One that has outlived its namespace is deleted.
     async fn read(&self, namespace: &NamespaceName) -> Result<Record, MirrorError> {
-        let (store, key) = (&self.membership.metadata, self.membership.keys.mirror(Some(namespace)));
+        let store = &self.membership.metadata;
+        let key = self.membership.keys.mirror(Some(namespace));
         let record = store.get(&key).await.map_err(unavailable)?.ok_or(MirrorError::NotFound)?;
         let stored: Record = decode(&record.value).map_err(unavailable)?;
         let exists = match self.shared.catalog.topology.refresh_namespace(namespace).await {
@@ -159,7 +164,8 @@ impl Mirrors {
 
     /// Does nothing if the mirror has been stopped.
     async fn add_promoted(&self, namespace: &NamespaceName, names: &[String]) -> Result<(), MirrorError> {
-        let (store, key) = (&self.membership.metadata, self.membership.keys.mirror(Some(namespace)));
+        let store = &self.membership.metadata;
+        let key = self.membership.keys.mirror(Some(namespace));
         while let Some(record) = store.get(&key).await.map_err(unavailable)?.filter(|_| !names.is_empty()) {
             let mut stored: Record = decode(&record.value).map_err(unavailable)?;
             stored.promoted.extend(names.iter().cloned());

@@ -61,8 +61,8 @@ impl Copier<'_> {
     pub(super) async fn run(&self, owned: &[(Arc<TopicInfo>, i32)]) -> Result<()> {
         let mut source = Source::connect(self.link).await?;
         let names: BTreeSet<_> = owned.iter().map(|(topic, _)| topic.name.clone()).collect();
-        let (found, mut by_leader) =
-            (source.topics(Some(names.into_iter().collect())).await?, BTreeMap::<_, Vec<_>>::new());
+        let found = source.topics(Some(names.into_iter().collect())).await?;
+        let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         let found: BTreeMap<_, _> =
             found.iter().map(|(name, it)| (name, source::partitions_of(it))).collect();
         for (topic, index) in owned {
@@ -176,7 +176,8 @@ impl Copier<'_> {
             // This fetch overlaps with the writes of the previous response.
             let positions: Vec<_> = partitions.iter().map(|it| (&it.remote, it.position)).collect();
             let answers = source::fetch(&mut leader, &positions, PARTITION_BYTES_MAX, WAIT_MS).await?;
-            let (mut waiting, mut served) = (Vec::new(), Vec::new());
+            let mut waiting = Vec::new();
+            let mut served = Vec::new();
             for (mut partition, answer) in partitions.into_iter().zip(answers) {
                 let before = partition.position;
                 match self.apply(&mut leader, &mut partition, answer).await {
@@ -280,10 +281,8 @@ impl Copier<'_> {
 
 async fn append(it: &mut Partition, (index, batch): (u64, NewBatch)) {
     let after = std::mem::replace(&mut it.end, index + u64::from(batch.messages));
-    let (options, (reply, stored)) = (
-        AppendOptions { copied_at: Some(CopiedAt { after, index }), ..Default::default() },
-        Reply::channel(),
-    );
+    let options = AppendOptions { copied_at: Some(CopiedAt { after, index }), ..Default::default() };
+    let (reply, stored) = Reply::channel();
     it.appender.append_with(batch, options, reply).await;
     it.receipt = Some(Box::pin(async { Ok(stored.await?.map(drop)?) }));
 }

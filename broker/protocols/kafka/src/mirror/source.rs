@@ -34,7 +34,8 @@ pub(super) struct Remote {
 
 /// Each of a topic's partitions with its leader, in order.
 pub(super) fn partitions_of(topic: &MetadataResponseTopic) -> Vec<(Remote, BrokerId)> {
-    let (name, topic_id) = (topic.name.clone().unwrap_or_default().0, topic.topic_id);
+    let name = topic.name.clone().unwrap_or_default().0;
+    let topic_id = topic.topic_id;
     let remote = |index| Remote { topic: name.clone(), topic_id, index };
     let mut all: Vec<_> =
         topic.partitions.iter().map(|it| (remote(it.partition_index), it.leader_id)).collect();

@@ -83,10 +83,12 @@ async fn follow(
     remote: &MetadataResponseTopic,
     described: &DescribeConfigsResult,
 ) -> Result<()> {
-    let ((session, admin), name) = (link.creator().await?, described.resource_name.as_str());
+    let (session, admin) = link.creator().await?;
+    let name = described.resource_name.as_str();
     let retention = admin.namespaces().policies(link.namespace()).and_then(|it| it.retention_policies);
     let inherited = Inherited::new(retention, admin.max_message_size());
-    let (configs, partitions) = (configs(described, inherited)?, remote.partitions.len() as u32);
+    let configs = configs(described, inherited)?;
+    let partitions = remote.partitions.len() as u32;
     let source_id = remote.topic_id.simple().to_string();
     match counterpart(link, name).await? {
         Counterpart::Missing => {

@@ -102,7 +102,8 @@ pub(crate) async fn call(
     (index, action): (i32, Action),
 ) -> Outcome {
     let group = SubscriptionName::parse(group).map_err(|_| ResponseError::InvalidGroupId)?;
-    let (partition, session) = (topic.partition(index)?, Session::internal(core, topic.topic.namespace()));
+    let partition = topic.partition(index)?;
+    let session = Session::internal(core, topic.topic.namespace());
     let ask = async {
         core.require_level(Level::EXTENDED_STATE, "a share group").await.ok()?;
         session

@@ -40,8 +40,8 @@ impl WorkProtocol for Sharing {
     /// The batch is not unpacked. Clients acknowledge the offsets that it has no record for.
     fn split(&self, read: &ReadEntry, out: &mut Vec<work::Message<Batch>>) -> Result<(), String> {
         let batch = Arc::new((read.indexes(), read.entry.payload.clone()));
-        let (bytes, attributes) =
-            (batch.1.len().div_ceil(read.entry.header.messages.max(1) as usize), Default::default());
+        let bytes = batch.1.len().div_ceil(read.entry.header.messages.max(1) as usize);
+        let attributes = Default::default();
         out.extend(read.indexes().map(|index| work::Message {
             index,
             attributes,
@@ -173,7 +173,8 @@ impl Sink for Poll {
         }
         self.retries_left = self.retries_left.map(|left| left.saturating_sub(1));
         if self.batch != batch.0 {
-            (self.batch, self.room.bytes) = (batch.0.clone(), self.room.bytes.saturating_sub(batch.1.len()));
+            self.batch = batch.0.clone();
+            self.room.bytes = self.room.bytes.saturating_sub(batch.1.len());
             self.acquired.batches.push((batch.0.start, batch.1.clone()));
         }
         match self.acquired.runs.last_mut() {
@@ -265,8 +266,8 @@ impl Holder {
             retries_left: None,
         };
         self.run(move |work, id| {
-            let (messages, lease_ms) =
-                (room.records.min(settings.locks_max.into()) as u32, Some(settings.lock_ms.into()));
+            let messages = room.records.min(settings.locks_max.into()) as u32;
+            let lease_ms = Some(settings.lock_ms.into());
             poll.deleted_below = work.deleted_below;
             work.queue.set_limits(Some(settings.deliveries_max), Some(settings.locks_max.into()));
             let demand = Demand { messages, bytes: i64::MAX, lease_ms, ..Demand::default() };
@@ -315,7 +316,8 @@ impl Drop for Holder {
 
 /// Whether the batches ascend, and each has one known type for all its offsets or for each.
 pub(crate) fn are_valid(batches: &[AcknowledgementBatch], allows_renewal: bool) -> bool {
-    let (mut next, types) = (0, GAP..=if allows_renewal { RENEW } else { REJECT });
+    let mut next = 0;
+    let types = GAP..=if allows_renewal { RENEW } else { REJECT };
     batches.iter().all(
         |AcknowledgementBatch { first_offset, last_offset, acknowledge_types: given, .. }| {
             (std::mem::replace(&mut next, last_offset.saturating_add(1))..=*last_offset)
@@ -332,7 +334,8 @@ fn apply(
     batches: &[AcknowledgementBatch],
     lock_ms: u32,
 ) -> Result<(), ResponseError> {
-    let (queue, claim) = (&mut work.queue, Claim::Holder(holder));
+    let queue = &mut work.queue;
+    let claim = Claim::Holder(holder);
     // As in Kafka, the records before the first unfinished one may be acknowledged again.
     let start = queue.first().unwrap_or(queue.furthest() + 1);
     let offsets = |it: &AcknowledgementBatch| {

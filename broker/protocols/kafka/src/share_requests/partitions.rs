@@ -64,7 +64,8 @@ impl From<TopicError> for OpenError {
 
 impl Partitions {
     pub(super) fn new(cx: &Context, name: SubscriptionName) -> Self {
-        let (group, id) = (cx.ports.share_groups.get(&cx.namespace, &name), cx.shared.core.next_id());
+        let group = cx.ports.share_groups.get(&cx.namespace, &name);
+        let id = cx.shared.core.next_id();
         let (fetched, holders, turn, admitted) = Default::default();
         Self { name, group, id, fetched, holders, turn, admitted }
     }
@@ -185,7 +186,8 @@ impl Partitions {
 
     /// Gives the partitions a turn each until the response is full. If that finds too little, it waits on all.
     pub(super) async fn acquire(&mut self, cx: &Context, request: &ShareFetchRequest, answer: &mut Answer) {
-        let (clock, asked) = (cx.shared.core.clock(), &request.base);
+        let clock = cx.shared.core.clock();
+        let asked = &request.base;
         let mut deadline =
             clock.mono() + Duration::from_millis(asked.max_wait_ms.max(0) as u64).min(WAIT_MAX);
         let open = self.prepare(cx, answer).await;

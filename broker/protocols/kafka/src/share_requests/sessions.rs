@@ -37,20 +37,20 @@ impl Sessions {
         mut request: ShareFetchRequest,
     ) -> Result<Answer, ResponseError> {
         let key = request.session_key().filter(|it| it.0.len().max(it.1.len()) <= ID_BYTES_MAX);
-        let (key, epoch) = (key.ok_or(ResponseError::InvalidRequest)?, request.base.share_session_epoch);
+        let key = key.ok_or(ResponseError::InvalidRequest)?;
+        let epoch = request.base.share_session_epoch;
         cx.check_group(Operation::Read, &key.0)?;
         require_level(cx).await?;
         let partitions = self.advance(cx, &key, &request)?;
         partitions.update(cx, &request);
-        let (settings, mut answer) = (partitions.settings(cx).await, Answer::default());
+        let settings = partitions.settings(cx).await;
+        let mut answer = Answer::default();
         answer.lock_ms = settings.lock_ms;
         let mut acknowledgements = Vec::new();
         for topic in &mut request.base.topics {
             for asked in &mut topic.partitions {
-                let (partition, batches) = (
-                    (topic.topic_id, asked.partition_index),
-                    std::mem::take(&mut asked.acknowledgement_batches),
-                );
+                let partition = (topic.topic_id, asked.partition_index);
+                let batches = std::mem::take(&mut asked.acknowledgement_batches);
                 let error = &mut answer.partitions.entry(partition).or_default().ack_error;
                 if !are_valid(&batches, request.is_renewal && settings.allows_renewal) {
                     *error = Some(ResponseError::InvalidRequest);
@@ -85,7 +85,8 @@ impl Sessions {
         key: &(String, String),
         request: &ShareFetchRequest,
     ) -> Result<&mut Partitions, ResponseError> {
-        let (epoch, is_relayed) = (request.base.share_session_epoch, cx.is_relayed());
+        let epoch = request.base.share_session_epoch;
+        let is_relayed = cx.is_relayed();
         if !is_relayed {
             request.check_epoch(self.0.get(key).map(|it| it.epoch))?;
         }

@@ -47,7 +47,8 @@ async fn delete_all_of(cx: &Context, principal: &'static str) -> usize {
 
 /// Whether a role may consume and produce the topic `t`, and use the group `g`.
 async fn access(cx: &Context, role: &str) -> [bool; 3] {
-    let (client, topic) = (as_role(cx, role).await, topic_name(&cx.namespace, "t").unwrap());
+    let client = as_role(cx, role).await;
+    let topic = topic_name(&cx.namespace, "t").unwrap();
     [client.allows_topic(Consume, &topic), client.allows_topic(Produce, &topic), client.allows_group("g")]
 }
 

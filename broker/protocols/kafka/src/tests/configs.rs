@@ -47,13 +47,15 @@ fn configs_become_policies_and_are_read_back_unchanged() {
 
 #[test]
 fn policies_from_the_rest_api_are_shown_and_survive_other_changes() {
-    let (inherited, mut record) = (Inherited::new(None, 1000), TopicRecord::default());
+    let inherited = Inherited::new(None, 1000);
+    let mut record = TopicRecord::default();
     inherited.write(&mut record, configs("flush.ms=1")).unwrap();
     assert_eq!(
         encode(&record),
         r#"{"v":1,"r":{"policies":{"retention":{"retentionTimeInMinutes":10080,"retentionSizeInMB":-1}},"properties":{},"kafka_configs":{"flush.ms":"1","replication.factor":"1","retention.copied":"10080,-1"}}}"#
     );
-    (record.policies.retention, record.policies.compaction_threshold) = (retention(3, -1), Some(7));
+    record.policies.retention = retention(3, -1);
+    record.policies.compaction_threshold = Some(7);
     assert_eq!(inherited.read(&record), configs("flush.ms=1 retention.ms=180000"));
     inherited.write(&mut record, configs("retention.ms=180000 segment.bytes=99")).unwrap();
     assert_eq!(
@@ -64,7 +66,8 @@ fn policies_from_the_rest_api_are_shown_and_survive_other_changes() {
 
 #[test]
 fn a_retention_that_equals_the_inherited_one_survives_other_changes() {
-    let (inherited, mut record) = (Inherited::new(retention(-1, -1), 1000), TopicRecord::default());
+    let inherited = Inherited::new(retention(-1, -1), 1000);
+    let mut record = TopicRecord::default();
     record.policies.retention = retention(-1, -1);
     inherited.write(&mut record, configs("cleanup.policy=delete delete.retention.ms=5")).unwrap();
     assert_eq!(record.policies.retention, retention(-1, -1));

@@ -34,11 +34,13 @@ struct Client(TcpStream);
 
 impl Client {
     async fn connect(cx: &Context) -> Self {
-        let (listener, core) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), &cx.shared.core);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let core = &cx.shared.core;
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (socket, address, permit) =
             ConnectionLimiter::new("test", 1).accept(&listener, &**core.clock()).await;
-        let (shared, ports) = (cx.shared.clone(), cx.ports.clone());
+        let shared = cx.shared.clone();
+        let ports = cx.ports.clone();
         core.tasks().spawn("connection", OnFailure::Log, async move {
             connection::serve((shared, ports), Stream::Plain(socket), (Entrance::Plain, address), &permit)
                 .await;
@@ -172,8 +174,8 @@ async fn sasl_sets_the_role_and_the_namespace_once() {
         ("OAUTHBEARER", "n,,\x01auth=Bearer consumer\x01namespace=other/ns\x01\x01", Some(false)),
         ("OAUTHBEARER", "n,,\x01auth=Basic consumer\x01\x01", None),
     ] {
-        let (mut client, error) =
-            (Client::connect(cx).await, sees.map_or(SaslAuthenticationFailed.code(), |_| 0));
+        let mut client = Client::connect(cx).await;
+        let error = sees.map_or(SaslAuthenticationFailed.code(), |_| 0);
         assert_eq!(
             (client.log_in(mechanism, message).await.0, client.sees_orders().await),
             (error, sees),
@@ -215,13 +217,15 @@ impl Authenticator for ExpiringTokens {
 
 #[tokio::test]
 async fn a_connection_ends_with_its_latest_token_or_its_key() {
-    let (cluster, tokens) = (TestCluster::new(1), Arc::new(ExpiringTokens::default()));
+    let cluster = TestCluster::new(1);
+    let tokens = Arc::new(ExpiringTokens::default());
     let security = Some(Security { authenticator: tokens.clone(), roles: Default::default() });
     let core =
         Core::start(Config::default(), Deps { security, ..cluster.deps().await }, Plugins::default()).await;
     let cx = &context(core.unwrap(), "public/default").await;
     let token = |seconds: u64| format!("\0public/default\0{}", cluster.clock.wall_ms() + 1000 * seconds);
-    let (mut expiring, mut renewed) = (Client::connect(cx).await, Client::connect(cx).await);
+    let mut expiring = Client::connect(cx).await;
+    let mut renewed = Client::connect(cx).await;
     for client in [&mut renewed, &mut expiring] {
         assert!(matches!(client.log_in("PLAIN", &token(30)).await, (0, 1..=30_000)));
     }

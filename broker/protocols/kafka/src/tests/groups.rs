@@ -78,7 +78,8 @@ fn join_request() -> JoinGroupRequest {
 #[tokio::test(start_paused = true)]
 async fn an_offset_is_neither_confirmed_nor_read_before_it_is_durable() {
     let cluster = TestCluster::new(1);
-    let (cx, bookie) = (start(&cluster).await, cluster.bookies.refs().remove(0).id);
+    let cx = start(&cluster).await;
+    let bookie = cluster.bookies.refs().remove(0).id;
     create(&cx, "t", 1, &[]).await;
     assert_eq!(commit(&cx, "t", 1, 4096).await, 0);
     assert_eq!(commit(&cx, "t", 1, 4097).await, OffsetMetadataTooLarge.code());
@@ -113,7 +114,8 @@ async fn a_role_uses_only_its_topics() {
     let cx = start(&cluster).await;
     let own = create(&cx, "t", 1, &[]).await.topic_id;
     create(&cx, "t2", 1, &[]).await;
-    let (consumer, producer) = (as_role(&cx, "topic-consumer").await, as_role(&cx, "producer").await);
+    let consumer = as_role(&cx, "topic-consumer").await;
+    let producer = as_role(&cx, "producer").await;
     assert_eq!([commit(&consumer, "t", 1, 0).await, commit(&cx, "t2", 2, 0).await], [0, 0]);
     assert_eq!(commit(&consumer, "t2", 3, 0).await, TopicAuthorizationFailed.code());
     assert_eq!(commit(&producer, "t", 3, 0).await, GroupAuthorizationFailed.code());

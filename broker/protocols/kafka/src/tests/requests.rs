@@ -122,7 +122,8 @@ fn the_number_of_elements_is_limited_even_if_the_frame_has_them() {
 
 #[tokio::test(start_paused = true)]
 async fn handlers_answer_random_requests_in_every_version() {
-    let (cluster, rng) = (TestCluster::new(1), &mut Rng::seeded(2));
+    let cluster = TestCluster::new(1);
+    let rng = &mut Rng::seeded(2);
     let admin = start(&cluster).await;
     let nobody = as_role(&admin, "nobody").await;
     for (api, version) in served(20) {

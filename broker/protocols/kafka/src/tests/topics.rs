@@ -143,7 +143,8 @@ async fn pages_cover_each_partition_once() {
     }
     let mut request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(2);
     for expected in ["a0a1", "b0b1", "b2c0"] {
-        let (page, mut listed) = (cluster::describe_partitions(cx, request.clone()).await, String::new());
+        let page = cluster::describe_partitions(cx, request.clone()).await;
+        let mut listed = String::new();
         for topic in page.topics {
             let name = topic.name.unwrap().0;
             listed.extend(topic.partitions.iter().map(|it| format!("{name}{}", it.partition_index)));

@@ -67,7 +67,8 @@ async fn describe_one(cx: &Context, name: &str) -> Result<TransactionState, Resp
 
 /// Lists the ids of this broker's shards. Clients ask every broker.
 pub(crate) async fn list(cx: &Context, request: ListTransactionsRequest) -> ListTransactionsResponse {
-    let (mut response, now_ms) = (ListTransactionsResponse::default(), cx.shared.core.clock().wall_ms());
+    let mut response = ListTransactionsResponse::default();
+    let now_ms = cx.shared.core.clock().wall_ms();
     let states = BTreeSet::from_iter(request.state_filters);
     let ids: HashSet<i64> = request.producer_id_filters.iter().map(|id| id.0).collect();
     let known: Vec<_> = (0..).map_while(|number| State::try_from(number).ok()).map(name_of).collect();

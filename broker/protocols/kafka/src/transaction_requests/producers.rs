@@ -87,7 +87,8 @@ async fn init_transactional(
     name: &str,
     request: &InitProducerIdRequest,
 ) -> Result<Identity, ResponseError> {
-    let (coordinator, role) = (coordinator(cx, name).await?, Logs(&cx.session).role());
+    let coordinator = coordinator(cx, name).await?;
+    let role = Logs(&cx.session).role();
     let timeout_ms = request.transaction_timeout_ms.max(0) as u64;
     if !(1..=cx.shared.core.config().transaction_timeout_max_ms).contains(&timeout_ms) {
         return Err(ResponseError::InvalidTransactionTimeout);
@@ -161,7 +162,8 @@ async fn enrol(cx: &Context, producer: (&str, Identity), partitions: &Resolved) 
             producer.topics.entry(topic.to_string()).or_default().names.insert(*index, name.to_string());
         }
     };
-    let ((coordinator, id), role) = (add(cx, producer, store).await?, Logs(&cx.session).role());
+    let (coordinator, id) = add(cx, producer, store).await?;
+    let role = Logs(&cx.session).role();
     let enrolled =
         join_all(names.iter().map(|name| coordinator.shard.enrol(name, id, role.to_string()))).await;
     // Every client repeats the request after this error.
@@ -169,8 +171,8 @@ async fn enrol(cx: &Context, producer: (&str, Identity), partitions: &Resolved) 
 }
 
 pub(crate) async fn add_offsets(cx: &Context, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
-    let (sender, group) =
-        (identity(request.producer_id, request.producer_epoch), request.group_id.to_string());
+    let sender = identity(request.producer_id, request.producer_epoch);
+    let group = request.group_id.to_string();
     let added = async {
         cx.check_group(Operation::Read, &group)?;
         let store = |producer: &mut Producer| {
@@ -197,8 +199,8 @@ pub(crate) async fn offsets_overdue(cx: Context, name: String) {
 }
 
 pub(crate) async fn end(cx: &Context, request: EndTxnRequest) -> EndTxnResponse {
-    let (name, sender) =
-        (request.transactional_id.as_str(), identity(request.producer_id, request.producer_epoch));
+    let name = request.transactional_id.as_str();
+    let sender = identity(request.producer_id, request.producer_epoch);
     let ended = async {
         let coordinator = coordinator(cx, name).await?;
         let decided = coordinator.update(name, |producer, _| {
@@ -220,7 +222,8 @@ pub(crate) async fn verify_offset_commit(
     epoch: i16,
     group: &str,
 ) -> Result<TransactionId, ResponseError> {
-    let (shard, role) = (shard_of(cx, Operation::Write, name)?, Logs(&cx.session).role().to_string());
+    let shard = shard_of(cx, Operation::Write, name)?;
+    let role = Logs(&cx.session).role().to_string();
     let call = Call::Verify {
         name: name.into(),
         role,

@@ -132,11 +132,13 @@ impl Coordinator {
         name: &str,
         change: F,
     ) -> impl Future<Output = Result<T, ResponseError>> + use<T, F> {
-        let (mut producers, none) = (self.producers.lock(), Producer::default());
+        let mut producers = self.producers.lock();
+        let none = Producer::default();
         let old = producers.get(name).unwrap_or(&none);
         let mut new = old.clone();
         let mut result = change(&mut new, self.core.clock().wall_ms());
-        let (row, was_decided) = (new.encode_to_vec(), old.decision().is_some());
+        let row = new.encode_to_vec();
+        let was_decided = old.decision().is_some();
         let grows = (!old.exists() || new.state() == State::Ongoing) && row.len() > old.encoded_len();
         if grows && (self.shard.is_full() || row.len() + ROW_RESERVE > ROW_BYTES_MAX) {
             result = result.and(Err(ResponseError::PolicyViolation));
@@ -160,7 +162,9 @@ impl Coordinator {
         self.awaited_offsets.lock().remove(name);
         let names = producer.topics.values().flat_map(|partitions| partitions.names.values());
         let topics: Vec<_> = names.filter_map(|name| TopicName::parse(name).ok()).collect();
-        let (this, name, groups) = (self.clone(), name.to_owned(), producer.groups.clone());
+        let this = self.clone();
+        let name = name.to_owned();
+        let groups = producer.groups.clone();
         let stored = self.shard.write(Vec::new());
         self.spawn(async move {
             let Ok(()) = stored.await else { return };

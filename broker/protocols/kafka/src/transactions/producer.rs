@@ -127,8 +127,10 @@ impl Producer {
         if self.creator.is_empty() {
             init.role.clone_into(&mut self.creator);
         }
-        (self.previous, self.role) = (init.known, init.role.to_owned());
-        (self.timeout_ms, self.started_ms) = (init.timeout_ms, now_ms);
+        self.previous = init.known;
+        self.role = init.role.to_owned();
+        self.timeout_ms = init.timeout_ms;
+        self.started_ms = now_ms;
         Ok(self.current)
     }
 
@@ -167,8 +169,9 @@ impl Producer {
         }
         if self.state() != State::Ongoing {
             self.set_state(State::Ongoing);
-            (self.started_by, self.started_ms, self.transactions) =
-                (self.current, now_ms, self.transactions + 1);
+            self.started_by = self.current;
+            self.started_ms = now_ms;
+            self.transactions = self.transactions + 1;
         }
         Ok(self.latest())
     }
@@ -225,7 +228,8 @@ mod tests {
 
     fn ongoing() -> (Producer, Identity, TransactionId) {
         let mut producer = Producer::default();
-        let (identity, id) = (producer.init(&INIT, 0).unwrap(), producer.begin(5).unwrap());
+        let identity = producer.init(&INIT, 0).unwrap();
+        let id = producer.begin(5).unwrap();
         (producer, identity, id)
     }
 

@@ -146,7 +146,9 @@ impl<'a> Scanner<'a> {
         let tags = if self.is_flexible { self.varint()? } else { 0 };
         self.count_elements(tags)?;
         for _ in 0..tags {
-            let (tag, size, before) = (self.varint()?, self.varint()?, self.rest.len());
+            let tag = self.varint()?;
+            let size = self.varint()?;
+            let before = self.rest.len();
             let known = layout.iter().find_map(|field| match field.in_version(self.version) {
                 Some(Field::Tag(known, field)) if known == tag => Some(*field),
                 _ => None,

@@ -37,11 +37,13 @@ fn decode_share<T: Decodable, const N: usize>(
     version: i16,
     at: usize,
 ) -> anyhow::Result<(T, [u8; N])> {
-    let (mut body, mut added) = (buf.get_bytes(buf.remaining()), [0; N]);
+    let mut body = buf.get_bytes(buf.remaining());
+    let mut added = [0; N];
     if version >= 2 {
         let (head, rest) = split_after_ids(&body, at)?;
         let (fields, tail) = rest.split_first_chunk().context("the request is incomplete")?;
-        (added, body) = (*fields, [head, tail].concat().into());
+        added = *fields;
+        body = [head, tail].concat().into();
     }
     let request = T::decode(&mut body, 1)?;
     ensure!(body.is_empty(), "bytes follow the request");
@@ -61,8 +63,8 @@ pub(crate) struct ShareFetchRequest {
 impl ShareFetchRequest {
     /// The group id and the member id, unless one is missing.
     pub(crate) fn session_key(&self) -> Option<(String, String)> {
-        let (group, member) =
-            (self.base.group_id.as_ref()?.to_string(), self.base.member_id.as_ref()?.to_string());
+        let group = self.base.group_id.as_ref()?.to_string();
+        let member = self.base.member_id.as_ref()?.to_string();
         (!group.is_empty() && !member.is_empty()).then_some((group, member))
     }
 
@@ -110,8 +112,8 @@ impl Encodable for ShareFetchRequest {
     fn encode<B: ByteBufMut>(&self, buf: &mut B, version: i16) -> anyhow::Result<()> {
         let mut base = BytesMut::new();
         self.base.encode(&mut base, 1)?;
-        let ((head, tail), added) =
-            (split_after_ids(&base, FETCH_NUMBERS)?, [self.limits_records.into(), self.is_renewal.into()]);
+        let (head, tail) = split_after_ids(&base, FETCH_NUMBERS)?;
+        let added = [self.limits_records.into(), self.is_renewal.into()];
         [head, if version >= 2 { &added } else { &[] }, tail]
             .into_iter()
             .for_each(|part| buf.put_slice(part));

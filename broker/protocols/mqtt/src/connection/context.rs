@@ -47,11 +47,12 @@ impl Applicant {
     /// The connect event, and the disconnect event in its stored form.
     fn events(&self, shard: &Coordinator, log: &Log) -> Option<(Message, Will)> {
         log.settings().has_events.filter(|it| *it && !shard.shard.is_full())?;
-        let (deps, client) = (&shard.deps, (self.access.user(), self.address.as_str()));
+        let deps = &shard.deps;
+        let client = (self.access.user(), self.address.as_str());
         let [connected, disconnected] =
             events::of(&deps.core.config().cluster, &self.connect, client, deps.now_ms())?;
-        let (client_id, reason) =
-            (self.connect.client_id.clone(), Some(Reason::ShuttingDown.in_event().to_owned()));
+        let client_id = self.connect.client_id.clone();
+        let reason = Some(Reason::ShuttingDown.in_event().to_owned());
         Some((
             connected,
             Will {
@@ -110,8 +111,10 @@ impl Context {
         let deps = &shards.deps;
         let log =
             deps.logs.open(shard.namespace()).await.map_err(|error| deps.report(shard.namespace(), error))?;
-        let (will, events) = (applicant.take_will(deps.random(), &log)?, applicant.events(shard, &log));
-        let (Applicant { connect, access, address }, (connected, disconnected)) = (applicant, events.unzip());
+        let will = applicant.take_will(deps.random(), &log)?;
+        let events = applicant.events(shard, &log);
+        let Applicant { connect, access, address } = applicant;
+        let (connected, disconnected) = events.unzip();
         shard.adopt(&log);
         end_earlier_connection(shard, &connect.client_id, access.role()).await;
         let existing = shard.with(|state| {
@@ -144,7 +147,8 @@ impl Context {
         let (handle, is_resumed) = attached?;
         let memberships =
             Memberships::new(shards.clone(), access.namespace.clone(), &connect, handle.signal.clone());
-        let (shard, send_lock) = (shard.clone(), tokio::sync::Mutex::new(()));
+        let shard = shard.clone();
+        let send_lock = tokio::sync::Mutex::new(());
         let mut cx = Box::new(Self {
             shard,
             log,

@@ -47,9 +47,10 @@ pub(super) async fn run(
     reader: &mut Reader,
     confirms: &Confirms,
 ) -> Result<Infallible, Reason> {
-    let (mut decoder, silence_max) =
-        (Decoder::new(cx.connect.version, &cx.connect.client_id), cx.connect.silence_max());
-    let (mut keep_alive, mut order) = (KeepAlive::new(silence_max), Order::default());
+    let mut decoder = Decoder::new(cx.connect.version, &cx.connect.client_id);
+    let silence_max = cx.connect.silence_max();
+    let mut keep_alive = KeepAlive::new(silence_max);
+    let mut order = Order::default();
     loop {
         timeout(silence_max.unwrap_or(Duration::MAX), cx.output.ready_to_reply())
             .await
@@ -62,7 +63,8 @@ pub(super) async fn run(
         if let Err(Reason::Closed | Reason::TakenOver) = next {
             Box::pin(finish(cx, confirms)).await;
         }
-        let (first, mut flows) = (next?, Vec::new());
+        let first = next?;
+        let mut flows = Vec::new();
         let request = decode_batch(first, reader, &mut decoder, cx.shard.deps.now_ms(), &mut flows);
         let mut batch = Batch { flows, request };
         // Boxed, so that an idle connection does not keep the memory of these futures.
@@ -115,7 +117,8 @@ async fn handle_flows(
     confirms: &Confirms,
 ) -> Result<(), Reason> {
     let steps = plan_flows(cx, std::mem::take(&mut batch.flows)).await?;
-    let (mut queued, mut bytes) = (pin!(queue_steps(cx, steps, order, confirms)), 0);
+    let mut queued = pin!(queue_steps(cx, steps, order, confirms));
+    let mut bytes = 0;
     if let Ok(result) = timeout(BLOCKED_AFTER, &mut queued).await {
         return result;
     }
@@ -154,10 +157,8 @@ async fn handle_flows(
 /// Applies flows to the session, and sends the PUBREL packets, which need not wait for the log.
 async fn plan_flows(cx: &Context, flows: Vec<Flow>) -> Result<Vec<Result<Step, Reason>>, Reason> {
     let publishes = flows.iter().filter(|flow| matches!(flow, Flow::Publish { .. })).count();
-    let (has_acks, permission) = (
-        publishes < flows.len(),
-        if publishes > 0 { cx.access.publishing() } else { Publishing::Granted(Ok(())) },
-    );
+    let has_acks = publishes < flows.len();
+    let permission = if publishes > 0 { cx.access.publishing() } else { Publishing::Granted(Ok(())) };
     cx.shard.deps.metrics.received.add(publishes);
     cx.shard.traffic.received.fetch_add(publishes as u64, Relaxed);
     let needs_session =

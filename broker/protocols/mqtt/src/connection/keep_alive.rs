@@ -21,7 +21,8 @@ pub(super) struct KeepAlive {
 
 impl KeepAlive {
     pub(super) fn new(silence_max: Option<Duration>) -> Self {
-        let (interval, now) = (silence_max.map(|it| INTERVAL_MAX.min(it / 4)), Instant::now());
+        let interval = silence_max.map(|it| INTERVAL_MAX.min(it / 4));
+        let now = Instant::now();
         Self { interval, behind_since: now, idle_since: now }
     }
 

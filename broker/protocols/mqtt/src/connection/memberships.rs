@@ -52,7 +52,8 @@ impl Memberships {
         connect: &Connect,
         signal: Arc<Signal>,
     ) -> Self {
-        let (client_id, receive_max) = (connect.client_id.clone(), connect.receive_max);
+        let client_id = connect.client_id.clone();
+        let receive_max = connect.receive_max;
         Self {
             shards,
             namespace,
@@ -95,7 +96,9 @@ impl Memberships {
     }
 
     fn link(&self, subscription: &Subscription, joined: Option<Joined>) -> Channel<Link> {
-        let (join, inbox, signal) = (self.request(subscription), self.inbox.clone(), self.signal.clone());
+        let join = self.request(subscription);
+        let inbox = self.inbox.clone();
+        let signal = self.signal.clone();
         let session = CoreSession::internal(&self.shards.deps.core, &self.namespace);
         let key = shard_of(&self.namespace, &join.filter).into();
         Channel::new(session, key, Link { join, inbox, signal, joined })
@@ -103,7 +106,8 @@ impl Memberships {
 
     /// Returns the messages that can be sent now, and puts them in flight.
     pub(super) fn take(&self, session: &mut Session, now_ms: u64) -> Vec<(Message, Envelope)> {
-        let (mut inbox, mut deliveries) = (self.inbox.lock(), Vec::new());
+        let mut inbox = self.inbox.lock();
+        let mut deliveries = Vec::new();
         while session.outbound.has_room(1)
             && let Some((join, message, ticket)) = inbox.waiting.pop_front()
         {

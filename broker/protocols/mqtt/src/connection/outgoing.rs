@@ -13,10 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub(super) async fn run(cx: &Context) -> Result<Infallible, Reason> {
-    let (mut encoder, mut is_shared_first) = (PublishEncoder::new(&cx.connect), false);
+    let mut encoder = PublishEncoder::new(&cx.connect);
+    let mut is_shared_first = false;
     loop {
         cx.output.ready().await;
-        let (sending, now_ms) = (cx.send_lock.lock().await, cx.shard.deps.now_ms());
+        let sending = cx.send_lock.lock().await;
+        let now_ms = cx.shard.deps.now_ms();
         let rules = cx.access.rules();
         // The session's own messages and those of its groups alternate in their use of the window.
         let take = cx.commit_flows(|session| {
@@ -45,7 +47,10 @@ fn send<'a>(
     encoder: &mut PublishEncoder,
     messages: impl IntoIterator<Item = (&'a Message, &'a Envelope)>,
 ) -> Result<(), Reason> {
-    let (deps, now_ms, mut sent, mut oversized) = (&cx.shard.deps, cx.shard.deps.now_ms(), 0, Vec::new());
+    let deps = &cx.shard.deps;
+    let now_ms = cx.shard.deps.now_ms();
+    let mut sent = 0;
+    let mut oversized = Vec::new();
     cx.output.push(|out| {
         for (message, envelope) in messages {
             if encoder.encode(out, message, envelope, now_ms) {

@@ -105,7 +105,8 @@ impl Order {
                     confirms::barrier(confirms).await?;
                     cx.check_attached()?;
                 }
-                (self.partition, self.after) = (partition, cx.log.confirmed());
+                self.partition = partition;
+                self.after = cx.log.confirmed();
             }
             message.after = self.after.clone();
         }

@@ -35,13 +35,15 @@ impl QuotaDrain {
     /// Fails when the connection must end. `unacked` returns the length of the client's queue.
     pub(super) async fn run(&self, unacked: impl Fn() -> Result<u64, Reason>) -> Result<Infallible, Reason> {
         self.started.notified().await;
-        let (mut shortest, mut since) = (u64::MAX, Instant::now());
+        let mut shortest = u64::MAX;
+        let mut since = Instant::now();
         while shortest > 0 && since.elapsed() < STALL_MAX {
             // Boxed, so that other connections do not keep the timer's memory.
             Box::pin(sleep(CHECK_INTERVAL)).await;
             let length = unacked()?;
             if length < shortest {
-                (shortest, since) = (length, Instant::now());
+                shortest = length;
+                since = Instant::now();
             }
         }
         Err(Reason::QuotaExceeded)
@@ -55,7 +57,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_connection_ends_when_the_queue_is_empty_or_stops_shrinking() {
         for (rest, seconds) in [(0, 100), (40, 90)] {
-            let (drain, began) = (QuotaDrain::default(), Instant::now());
+            let drain = QuotaDrain::default();
+            let began = Instant::now();
             drain.start(1);
             let Err(reason) = drain.run(|| Ok((100 - began.elapsed().as_secs()).max(rest))).await;
             assert_eq!((reason, began.elapsed().as_secs()), (Reason::QuotaExceeded, seconds));

@@ -57,8 +57,9 @@ async fn send_changes(cx: &Context, shards: &Shards) -> Result<(), Reason> {
         }
         if let Some(totals) = shards.statistics(&cx.shard).await {
             cx.output.ready().await;
-            let (_after_suback, rules, all) =
-                (cx.send_lock.lock().await, cx.access.rules(), messages(totals, cx.shard.deps.uptime_secs()));
+            let _after_suback = cx.send_lock.lock().await;
+            let rules = cx.access.rules();
+            let all = messages(totals, cx.shard.deps.uptime_secs());
             let is_due = |it: &&Message| {
                 !known.contains(*it) && rules.as_ref().is_none_or(|rules| rules.may_read(&it.topic))
             };

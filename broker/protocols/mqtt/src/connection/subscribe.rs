@@ -36,7 +36,8 @@ pub(super) fn expand(cx: &Context, filter: &mut ByteString) {
 
 /// Turns the namespace's client events on, if a filter asks for them and nobody has decided about them.
 async fn start_events(cx: &Context, filter: &str) -> Result<(), Reason> {
-    let (deps, inner) = (&cx.shard.deps, split_shared(filter).map_or(filter, |(_, inner)| inner));
+    let deps = &cx.shard.deps;
+    let inner = split_shared(filter).map_or(filter, |(_, inner)| inner);
     if !inner.starts_with(SYSTEM_PREFIX) || cx.log.settings().has_events.is_some() {
         return Ok(());
     }

@@ -48,7 +48,8 @@ impl EntryFormat for MqttFormat {
         is_kept: &dyn Fn(u32) -> bool,
         _: Removal,
     ) -> Result<Bytes, Opaque> {
-        let (messages, mut entry) = (decode_all(payload).ok_or_else(malformed)?, EntryBuilder::empty());
+        let messages = decode_all(payload).ok_or_else(malformed)?;
+        let mut entry = EntryBuilder::empty();
         messages
             .into_iter()
             .filter(|(nth, _)| is_kept(*nth))

@@ -19,7 +19,8 @@ const RESPONSE_TOPIC: &str = "mqtt.response-topic";
 const CORRELATION_DATA: &str = "mqtt.correlation-data";
 
 pub(super) fn to_record(nth: u32, message: &Message, visit: &mut dyn FnMut(&Record<'_>)) {
-    let (qos, expiry) = ([b'0' + message.qos], message.expiry_secs.map(|secs| secs.to_string()));
+    let qos = [b'0' + message.qos];
+    let expiry = message.expiry_secs.map(|secs| secs.to_string());
     let fields = [
         (QOS, Some(&qos[..])),
         (RETAIN, message.retain.then_some(&b"1"[..])),

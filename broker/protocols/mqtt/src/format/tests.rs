@@ -50,7 +50,8 @@ fn mutated_entries_never_panic() {
 
 #[test]
 fn a_record_keeps_the_fields_but_cannot_retain_or_claim_a_client_id() {
-    let (mut sent, mut received) = (full(), None);
+    let mut sent = full();
+    let mut received = None;
     sent.user_properties.push(("mqtt.client-id".into(), "other".into()));
     to_record(0, &sent, &mut |record| received = from_record(record, 5));
     let properties = [("k", "v"), ("mqtt.retain", "1"), ("mqtt.client-id", "c")];

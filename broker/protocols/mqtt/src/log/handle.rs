@@ -84,8 +84,9 @@ impl Log {
 
     /// Applies changes of the metadata. Returns `false` if the log has been deleted.
     pub(super) fn refresh(&self) -> bool {
-        let (core, namespace, copies) =
-            (self.local.core(), self.topic.name.namespace(), &mut *self.copies.write());
+        let core = self.local.core();
+        let namespace = self.topic.name.namespace();
+        let copies = &mut *self.copies.write();
         let policies = core.catalog().policies(namespace);
         if policies.as_ref().map(Arc::as_ptr) != copies.policies.as_ref().map(Arc::as_ptr) {
             copies.rules = policies.iter().flat_map(|it| rules::parse(namespace, &it.properties)).collect();

@@ -55,7 +55,8 @@ impl Reader {
     }
 
     async fn ask_once(&self, request: &Request) -> Result<Response, LogError> {
-        let (Route { local, id, .. }, (session, key)) = (&*self.route, self.route.session_and_key());
+        let Route { local, id, .. } = &*self.route;
+        let (session, key) = self.route.session_and_key();
         let idle = self.idle.lock().pop();
         let mut stream = match idle {
             Some(stream) => stream,
@@ -108,7 +109,8 @@ impl Reader {
         let response = self.route.retry(|| self.ask_once(&request)).await?;
         let batch = Batch { messages: response.messages(|index| index >= from), next: response.next };
         let bytes = batch.messages.iter().map(|stored| stored.message.size()).sum();
-        let (mut cache, mut total) = (self.cache.lock(), 0);
+        let mut cache = self.cache.lock();
+        let mut total = 0;
         cache.truncate(CACHE_MAX.0 - 1);
         cache.retain(|cached| {
             total += cached.bytes;

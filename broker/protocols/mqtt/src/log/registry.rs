@@ -36,7 +36,8 @@ impl MessageLogs {
         let this = Arc::new(Self { core: core.clone(), local, logs, opening });
         core.bridge().register(Kind::Mqtt, Arc::<Self>::downgrade(&this));
         core.inventory().register::<RetainedMessage>(Arc::<Self>::downgrade(&this));
-        let (maintain, stop) = (this.clone().maintain(), core.tasks().token());
+        let maintain = this.clone().maintain();
+        let stop = core.tasks().token();
         core.tasks().spawn("MQTT logs", OnFailure::Log, async move {
             stop.run_until_cancelled(maintain).await;
         });
@@ -59,7 +60,8 @@ impl MessageLogs {
     }
 
     fn insert(&self, topic: TopicName, layout: Layout) -> Option<Arc<Log>> {
-        let (namespace, mut logs) = (topic.namespace().clone(), self.logs.lock());
+        let namespace = topic.namespace().clone();
+        let mut logs = self.logs.lock();
         if logs.get(&namespace).is_some_and(|log| !log.refresh()) {
             logs.remove(&namespace);
         }

@@ -65,7 +65,9 @@ impl Fixture {
     }
 
     async fn read_all(&self) -> Vec<Bytes> {
-        let (end, mut from, mut all) = (self.log.end(0).await.unwrap(), 0, Vec::new());
+        let end = self.log.end(0).await.unwrap();
+        let mut from = 0;
+        let mut all = Vec::new();
         while from < end {
             let batch = self.log.read(0, from).await.unwrap();
             all.extend(payloads(&batch.messages));
@@ -81,7 +83,8 @@ fn payloads(messages: &[Arc<Stored>]) -> Vec<Bytes> {
 
 #[tokio::test]
 async fn appends_are_stored_once_and_in_order_across_crashes() {
-    let (it, mut receipts) = (Fixture::start().await, Vec::new());
+    let it = Fixture::start().await;
+    let mut receipts = Vec::new();
     let sent: Vec<_> = (0..1000).map(|n| n.to_string()).collect();
     for (round, payloads) in sent.chunks(50).enumerate() {
         for payload in payloads {
@@ -135,7 +138,8 @@ async fn neither_a_refused_message_nor_an_unreadable_entry_stops_the_log() {
 
 #[tokio::test]
 async fn the_partition_count_is_fixed_until_the_topic_is_deleted() {
-    let (it, name) = (Fixture::start().await, topic("mqtt"));
+    let it = Fixture::start().await;
+    let name = topic("mqtt");
     let namespaces = it.broker.admin.namespaces();
     namespaces.grow_partitioned(&name, 2).await.unwrap();
     assert_eq!(it.reopen().await.partitions(), 1);
@@ -187,6 +191,7 @@ async fn the_floor_has_the_time_below_which_the_ttl_has_passed() {
     it.broker.set_policies(|it| it.message_ttl_in_seconds = Some(60)).await;
     it.partition().await.unload().await;
     let limit_ms = || it.broker.core.clock().wall_ms() - 60_000;
-    let (earliest_ms, floor) = (limit_ms(), it.log.floor(0).await.unwrap());
+    let earliest_ms = limit_ms();
+    let floor = it.log.floor(0).await.unwrap();
     assert!((earliest_ms..=limit_ms()).contains(&floor.time_ms));
 }

@@ -106,7 +106,8 @@ impl Reserved {
         once: Option<Once>,
         arrival: Arrival,
     ) -> oneshot::Receiver<Outcome> {
-        let (Self { writer, entry, room }, (reply, outcome)) = (self, oneshot::channel());
+        let Self { writer, entry, room } = self;
+        let (reply, outcome) = oneshot::channel();
         writer.channel.with(|link, appends| {
             let sequence = appends.next_id();
             let settled = appends.iter().next().map_or(sequence, |(oldest, _)| oldest);
@@ -123,7 +124,8 @@ impl Reserved {
 
 impl Writer {
     pub(super) fn new(route: Arc<Route>) -> Arc<Self> {
-        let ((session, key), producer) = (route.session_and_key(), Rng::from_system().next_u64());
+        let (session, key) = route.session_and_key();
+        let producer = Rng::from_system().next_u64();
         let confirmed = Arc::<AtomicU64>::default();
         let channel = Channel::until(route.ended.clone(), session, key, Link(route, confirmed.clone()));
         Arc::new(Self { channel, producer, window: Window::new(WINDOW_BYTES), confirmed })

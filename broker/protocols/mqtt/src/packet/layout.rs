@@ -135,7 +135,8 @@ impl<'a> Fields<'a> {
     }
 
     fn connect(&mut self) -> Result<(), Reason> {
-        let (name, level) = (self.binary()?, &mut self.take(1)?[0]);
+        let name = self.binary()?;
+        let level = &mut self.take(1)?[0];
         *level &= !BRIDGE;
         match (&*name, *level) {
             (b"MQTT", 4 | 5) | (b"MQIsdp", 3) => {}

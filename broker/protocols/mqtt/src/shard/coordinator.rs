@@ -80,7 +80,8 @@ impl Uses {
 
     /// For how long the calls of this have seen the same count.
     pub(super) fn quiet_for(&self, now: Mono) -> Duration {
-        let (count, mut observed) = (self.count(), self.observed.lock());
+        let count = self.count();
+        let mut observed = self.observed.lock();
         observed.take_if(|it| it.0 != count);
         now.saturating_sub(observed.get_or_insert((count, now)).1)
     }

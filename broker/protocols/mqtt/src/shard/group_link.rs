@@ -44,7 +44,8 @@ impl Message for Ack {}
 
 /// Serves the group's end of a stream.
 pub(crate) async fn serve(shards: Arc<Shards>, join: Join, mut stream: Stream<WithBody<Notice>, Ack>) {
-    let (shards, sender) = (&*shards, stream.sender.clone());
+    let shards = &*shards;
+    let sender = stream.sender.clone();
     let Ok(shard) = Box::pin(shards.table.local(&shard_of(&join.namespace, &join.filter))).await else {
         return;
     };
@@ -78,8 +79,8 @@ impl Drop for Consumer<'_> {
 
 impl<'a> Consumer<'a> {
     async fn join(shards: &Shards, shard: &'a Coordinator, join: &'a Join) -> Result<Self, Reason> {
-        let (name, log) =
-            (&*join.filter, shards.deps.logs.existing(&join.namespace).await?.ok_or(Reason::Unavailable)?);
+        let name = &*join.filter;
+        let log = shards.deps.logs.existing(&join.namespace).await?.ok_or(Reason::Unavailable)?;
         match shard.with(|state| state.groups.named(name).map(|group| group.needs_member_check())) {
             Some(true) => _ = shards.requests.check_members(shard, name).await,
             Some(false) => {}

@@ -11,7 +11,8 @@ const PARKING_INTERVALS: u32 = 3;
 
 /// The summary is the number of sessions.
 pub(super) fn check(shard: &Coordinator) -> Option<Idle<usize>> {
-    let (deps, uses) = (&shard.deps, &shard.uses);
+    let deps = &shard.deps;
+    let uses = &shard.uses;
     // A closed connection may have left appends, which would end with the shard.
     if deps.logs.has_appends(shard.namespace()) {
         return None;

@@ -55,8 +55,8 @@ fn answer(shard: &Coordinator, state: &mut ShardState, request: Request) -> Byte
     match request {
         Request::List(page) => encode(&state.sessions.list(&page)),
         Request::Statistics => {
-            let ((connected, subscriptions), sessions) =
-                (state.sessions.totals(), state.sessions.count() as u64);
+            let (connected, subscriptions) = state.sessions.totals();
+            let sessions = state.sessions.count() as u64;
             let [received, sent] = [&shard.traffic.received, &shard.traffic.sent].map(|it| it.load(Relaxed));
             encode(&Statistics { connected, sessions, subscriptions, received, sent })
         }

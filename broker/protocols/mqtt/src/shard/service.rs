@@ -88,7 +88,8 @@ impl Shards {
         let requests = Arc::new(Requests(table.clone()));
         core.inventory().register(Arc::downgrade(&requests) as Weak<dyn Source<MqttSession>>);
         let shards = Arc::new(Self { deps, table, requests });
-        let (this, stop) = (shards.clone(), core.tasks().token());
+        let this = shards.clone();
+        let stop = core.tasks().token();
         core.tasks().spawn("mqtt shards", OnFailure::Log, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -109,7 +110,8 @@ impl Shards {
 
     /// The statistics of a shard's namespace, at most a second old.
     pub(crate) async fn statistics(&self, shard: &Coordinator) -> Option<Statistics> {
-        let (mut sums, clock) = (shard.traffic.sums.lock().await, self.deps.core.clock());
+        let mut sums = shard.traffic.sums.lock().await;
+        let clock = self.deps.core.clock();
         if sums.is_none_or(|(_, expiry)| expiry <= clock.mono()) {
             *sums = self
                 .requests

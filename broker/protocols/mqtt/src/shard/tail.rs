@@ -67,7 +67,8 @@ async fn read(
     partition: u32,
     positions: &watch::Sender<Vec<u64>>,
 ) -> LogError {
-    let (own, mut seen) = (partition as usize, positions.subscribe());
+    let own = partition as usize;
+    let mut seen = positions.subscribe();
     let mut from = seen.borrow()[own];
     loop {
         match log.read(partition, from).await {
@@ -104,7 +105,8 @@ fn count_ready(messages: &[Arc<Stored>], own: usize, positions: &[u64]) -> usize
 
 /// Writes checkpoints and raises the holds behind them. Returns when the shard no longer needs the log.
 async fn checkpoints(shard: &Coordinator, log: &Log) -> Result<(), LogError> {
-    let (mut held, mut bytes) = (vec![None; log.partitions() as usize], 0);
+    let mut held = vec![None; log.partitions() as usize];
+    let mut bytes = 0;
     loop {
         sleep(CHECKPOINT_INTERVAL.max(Duration::from_secs((bytes / CHECKPOINT_RATE) as u64))).await;
         let seen = shard.uses.count();

@@ -80,7 +80,8 @@ fn is_wanted(shard: &Coordinator, will: &Will) -> bool {
 }
 
 async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
-    let (deps, namespace) = (&shard.deps, shard.namespace());
+    let deps = &shard.deps;
+    let namespace = shard.namespace();
     let mut message = crate::format::decode(&will.message).ok_or(Reason::Malformed)?;
     if let Some(reason) = &will.reason {
         events::add_end(&mut message, reason, deps.now_ms());

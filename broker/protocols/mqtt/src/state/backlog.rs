@@ -286,8 +286,8 @@ impl Backlog {
             }
         }
         for run in runs {
-            let (partition, end) =
-                (self.partition(run.number), run.matches.front().map_or(run.end, |it| it.stored.index));
+            let partition = self.partition(run.number);
+            let end = run.matches.front().map_or(run.end, |it| it.stored.index);
             partition.listed.remove_range(..end);
             partition.skip_overflow_to(end);
         }
@@ -405,7 +405,8 @@ impl Backlog {
     pub(super) fn restore_sent(&mut self, sent: &[u64]) {
         for (number, &sent) in (0..).zip(sent) {
             let partition = self.partition(number);
-            (partition.sent, partition.end) = (sent, partition.end.max(sent));
+            partition.sent = sent;
+            partition.end = partition.end.max(sent);
             partition.listed.remove_range(..sent);
             partition.skip_overflow_to(sent);
         }

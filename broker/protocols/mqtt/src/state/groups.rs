@@ -80,9 +80,11 @@ impl Group {
         while self.queue.consumers.has_demand()
             && let Some(it) = self.backlog.pop()
         {
-            let (index, bytes) = (queue_index(it.position()), it.stored.message.size());
+            let index = queue_index(it.position());
+            let bytes = it.stored.message.size();
             self.unacked.insert(index, (it.position(), bytes, it.envelope.qos));
-            let (attributes, content) = (work::Attributes::default(), (it.partition, it.stored));
+            let attributes = work::Attributes::default();
+            let content = (it.partition, it.stored);
             self.queue.insert(work::Message { index, attributes, key: None, bytes, content });
             // MQTT has no deadlines, and reads of the log are subject to the dispatch rates.
             let need = self.queue.advance(0, &mut |_| true);
@@ -199,7 +201,8 @@ impl Group {
         self.save(changes);
         let earlier =
             self.queue.consumers.iter().find(|(_, it)| it.member == *member).map(|(_, it)| it.signal.clone());
-        let (signal, messages) = (Arc::<Signal>::default(), WINDOW_MAX.min(receive_max).into());
+        let signal = Arc::<Signal>::default();
+        let messages = WINDOW_MAX.min(receive_max).into();
         let consumer = Consumer { member: member.clone(), signal: signal.clone(), unsent: Vec::new() };
         self.last_consumer += 1;
         self.queue.consumers.add(

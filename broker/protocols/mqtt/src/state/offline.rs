@@ -113,7 +113,9 @@ pub(crate) fn abandon(state: &mut ShardState, floors: &[Floor], limits: HoldLimi
 
 /// Shortens the largest abandoned queues until all of them fit into [`KEPT_BYTES`]. The next plan frees the room.
 pub(crate) fn make_room(state: &mut ShardState) -> Dropped {
-    let (mut kept, mut room, mut cuts) = (HashSet::new(), KEPT_BYTES, Vec::new());
+    let mut kept = HashSet::new();
+    let mut room = KEPT_BYTES;
+    let mut cuts = Vec::new();
     let parked = |(queue, backlog)| {
         in_flight(state, queue)
             .chain(Backlog::listed(backlog))
@@ -167,6 +169,7 @@ fn truncate(
     backlog.truncate(end_of);
     dropped.messages += before - backlog.count();
     dropped.newly_full.extend((!backlog.is_full).then(|| name.clone()));
-    (backlog.is_full, *is_dirty) = (true, true);
+    backlog.is_full = true;
+    *is_dirty = true;
     Some(())
 }

@@ -168,7 +168,8 @@ impl Outbound {
     }
 
     pub(super) fn save(&self, row: &mut FlowsRow) {
-        (row.flights, row.last_id) = (self.stored().cloned().collect(), self.last_id.into());
+        row.flights = self.stored().cloned().collect();
+        row.last_id = self.last_id.into();
     }
 
     pub(super) fn restore(&mut self, row: &FlowsRow) {

@@ -153,7 +153,8 @@ impl Parked {
         if let Some(first) = queued.min().filter(|first| until - first < queued.len() * SPARSENESS_MIN)
             && !is_overdue
         {
-            (queued, until) = (RoaringTreemap::new(), first);
+            queued = RoaringTreemap::new();
+            until = first;
         }
         raise(&mut self.planned, partition, until);
         Plan { partition, indexes: queued, until, is_overdue }
@@ -184,7 +185,8 @@ impl Parked {
 
     /// Reads some of the ascending indexes that are below the boundary.
     pub(crate) fn read(&self, partition: u32, indexes: &[u64]) -> Batch {
-        let (mut batch, mut bytes) = (Batch { messages: Vec::new(), next: 0 }, 0);
+        let mut batch = Batch { messages: Vec::new(), next: 0 };
+        let mut bytes = 0;
         for &index in indexes {
             if index >= self.boundary(partition) || bytes >= READ_BYTES {
                 break;

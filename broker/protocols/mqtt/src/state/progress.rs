@@ -88,7 +88,8 @@ impl ShardState {
             self.sessions.remove(key, &mut self.changes);
         }
         self.parked.clear(&mut self.changes);
-        (self.progress, self.replay_end) = (ProgressRow { log_id, ..ProgressRow::default() }, Vec::new());
+        self.progress = ProgressRow { log_id, ..ProgressRow::default() };
+        self.replay_end = Vec::new();
         self.checkpoint();
     }
 

@@ -66,7 +66,8 @@ impl Scans {
         if !self.page.is_empty() {
             return;
         }
-        (scan.after, self.page) = (self.resume.take(), VecDeque::new());
+        scan.after = self.resume.take();
+        self.page = VecDeque::new();
         if scan.after.is_none() {
             match next_partition(&scan.below, scan.partition + 1) {
                 Some(partition) => scan.partition = partition,

@@ -74,7 +74,8 @@ impl Session {
     pub(crate) fn take(&mut self, now_ms: u64, rules: Option<&FilterRules>) -> (Vec<Delivery>, Need) {
         let is_wanted =
             |it: &Message| !it.is_expired(now_ms) && rules.is_none_or(|rules| rules.may_read(&it.topic));
-        let (mut deliveries, mut bytes) = (Vec::new(), 0);
+        let mut deliveries = Vec::new();
+        let mut bytes = 0;
         while bytes < TAKE_BYTES {
             match self.next(&is_wanted) {
                 Ok(Some((stored, envelope))) => {

@@ -120,9 +120,8 @@ impl Sessions {
     }
 
     pub(super) fn subscribe(&mut self, key: u64, subscription: Subscription) {
-        let (Some(session), subscription) = (self.by_key.get_mut(&key), Arc::new(subscription)) else {
-            return;
-        };
+        let Some(session) = self.by_key.get_mut(&key) else { return };
+        let subscription = Arc::new(subscription);
         if !subscription.is_shared() {
             self.trie.insert(&subscription.filter, key, subscription.clone());
         }

@@ -52,7 +52,8 @@ impl ShardState {
         client: Client,
         now_ms: u64,
     ) -> Result<(Handle, bool), Reason> {
-        let (id, Client { role, address, producer, will }) = (&connect.client_id, client);
+        let id = &connect.client_id;
+        let Client { role, address, producer, will } = client;
         self.expire(now_ms);
 
         Reason::NotAuthorized.unless(self.sessions.named(id).is_none_or(|it| it.is_open_to(&role)))?;
@@ -71,13 +72,15 @@ impl ShardState {
                 connect.expiry_secs > 0,
             )
         });
-        let (handle, live_from) =
-            (Handle { key, signal: Arc::default() }, self.not_before_positions(&self.replay_end));
+        let handle = Handle { key, signal: Arc::default() };
+        let live_from = self.not_before_positions(&self.replay_end);
         if let Some(at_ms) = self.sessions.attached(&handle)?.expires_ms() {
             self.sessions.expiries.remove(&(at_ms, key));
         }
         let session = self.sessions.attached(&handle)?;
-        (session.role, session.expiry_secs, session.disconnected_ms) = (role, connect.expiry_secs, None);
+        session.role = role;
+        session.expiry_secs = connect.expiry_secs;
+        session.disconnected_ms = None;
         session.attachment = Some(Attachment { signal: handle.signal.clone(), address });
         session.backlog.connect(live_from);
         session.outbound.connect(connect.receive_max);
@@ -170,9 +173,12 @@ impl ShardState {
         sends_retained: bool,
     ) -> Result<(), Reason> {
         new.from = self.start_after(ends);
-        let (session, mut below) = (self.sessions.attached(handle)?, new.from.clone());
+        let session = self.sessions.attached(handle)?;
+        let mut below = new.from.clone();
         if let Some(old) = session.subscriptions.get(&new.filter) {
-            (new.from, new.token, new.has_own_row) = (old.from.clone(), old.token, old.has_own_row);
+            new.from = old.from.clone();
+            new.token = old.token;
+            new.has_own_row = old.has_own_row;
             if sends_retained {
                 session.scans.cancel(&new.filter);
             }
@@ -214,7 +220,8 @@ impl ShardState {
         receive_max: u16,
         ends: &[Option<u64>],
     ) -> Result<Arc<Signal>, Reason> {
-        let (from, live_from) = (self.start_after(ends), self.not_before_positions(&self.replay_end));
+        let from = self.start_after(ends);
+        let live_from = self.not_before_positions(&self.replay_end);
         let group = self.groups.get_or_insert(name, GroupRow { from, ..GroupRow::default() });
         let signal = group.join(member, receive_max, &mut self.changes)?;
         group.backlog.connect(live_from);

@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn the_candidates_include_each_matching_filter_once() {
-        let (mut rng, mut all) = (Rng::seeded(1), Subscriptions::default());
+        let mut rng = Rng::seeded(1);
+        let mut all = Subscriptions::default();
         let mut path = |kinds| {
             let levels =
                 (0..=rng.below(4)).map(|_| ["a", "a!", "$b", "", "+", "#"][rng.below(kinds) as usize]);
@@ -168,7 +169,8 @@ mod tests {
 
     #[test]
     fn an_own_row_matches_its_golden_bytes_and_ends_with_its_session() {
-        let (mut all, mut changes) = (Subscriptions::default(), Changes::default());
+        let mut all = Subscriptions::default();
+        let mut changes = Changes::default();
         all.insert(Arc::new(Subscription {
             filter: "f".into(),
             has_own_row: true,

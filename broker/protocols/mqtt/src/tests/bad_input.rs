@@ -42,7 +42,8 @@ const FRAMES: &[u8] = b"\x02\x85\x20\0\0\0AbcdE\x89\x81\0\0\0\0p\x80\x81\0\0\0\0
 async fn bad_packets_get_their_reason_codes() {
     let broker = Broker::start().await;
     for (packet, expected) in CONNECTS {
-        let (mut client, mut answer) = (broker.dial().await, Vec::new());
+        let mut client = broker.dial().await;
+        let mut answer = Vec::new();
         client.send(packet).await;
         client.socket.read_to_end(&mut answer).await.unwrap();
         assert_eq!(answer, *expected, "{packet:x?}");
@@ -57,7 +58,9 @@ async fn bad_packets_get_their_reason_codes() {
 #[test]
 fn frames_may_be_split_anywhere() {
     for size in 1..=FRAMES.len() {
-        let (mut deframer, mut out, mut pings) = (Deframer::default(), BytesMut::new(), Vec::new());
+        let mut deframer = Deframer::default();
+        let mut out = BytesMut::new();
+        let mut pings = Vec::new();
         for part in FRAMES.to_vec().chunks_mut(size) {
             deframer.feed(part, &mut out, |ping| pings.push(ping)).unwrap();
         }

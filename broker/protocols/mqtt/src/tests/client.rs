@@ -30,7 +30,8 @@ pub(super) fn login(client_id: &str, role: &'static str) -> Connect {
 }
 
 pub(super) fn message(topic: &str, qos: u8, payload: &'static str) -> Publish {
-    let (packet_id, qos) = (NonZeroU16::new(qos.into()), qos.try_into().unwrap());
+    let packet_id = NonZeroU16::new(qos.into());
+    let qos = qos.try_into().unwrap();
     Publish {
         dup: false,
         retain: false,

@@ -37,8 +37,8 @@ async fn overlapping_filters_get_one_copy_with_all_properties_and_an_alias() {
                 .await,
             0
         );
-        let (received, subscription_ids) =
-            (client.receive().await, [3, 1].map(|id| id.try_into().unwrap()).into());
+        let received = client.receive().await;
+        let subscription_ids = [3, 1].map(|id| id.try_into().unwrap()).into();
         assert_eq!((&*received.topic, received.qos.value()), (topic, 1));
         assert_eq!(received.properties, Some(PublishProperties { subscription_ids, ..properties.clone() }));
     }
@@ -84,7 +84,8 @@ async fn retained_messages_come_first_and_obey_the_limits_of_the_client() {
 #[tokio::test]
 async fn a_will_precedes_the_messages_of_the_next_connection() {
     let broker = Broker::start().await;
-    let (mut client, mut device) = (broker.connect("s").await, broker.dial().await);
+    let mut client = broker.connect("s").await;
+    let mut device = broker.dial().await;
     client.subscribe("w", 0).await;
     device.send(b"\x10\x1e\0\x04MQTT\x05\x46\0\0\0\0\x01d\0\0\x01w\0\x03off\0\x05admin").await;
     assert_eq!(device.code().await, 0);
@@ -95,8 +96,9 @@ async fn a_will_precedes_the_messages_of_the_next_connection() {
 #[tokio::test]
 async fn a_group_shares_messages_and_takes_back_unacknowledged_ones() {
     let broker = Broker::start().await;
-    let (mut publisher, mut a, mut b) =
-        (broker.connect("p").await, broker.connect("a").await, broker.connect("b").await);
+    let mut publisher = broker.connect("p").await;
+    let mut a = broker.connect("a").await;
+    let mut b = broker.connect("b").await;
     assert_eq!((a.subscribe("$share/g/t", 2).await, b.subscribe("$share/g/t", 1).await), (1, 1));
     publisher.publish(message("t", 1, "1")).await;
     publisher.publish(message("t", 1, "2")).await;

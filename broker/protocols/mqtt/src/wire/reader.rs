@@ -49,11 +49,13 @@ impl Reader {
 
     /// Raises the size limit. Large packets that do not fit in the budget fail with [`Reason::Busy`].
     pub(crate) fn allow(&mut self, packet_max: usize, budget: Option<Budget>) {
-        (self.packet_max, self.budget) = (packet_max, budget);
+        self.packet_max = packet_max;
+        self.budget = budget;
     }
 
     pub(super) fn start_websocket(&mut self, output: Arc<Output>) {
-        (self.input, self.websocket) = (BytesMut::new(), Some((Deframer::default(), output)));
+        self.input = BytesMut::new();
+        self.websocket = Some((Deframer::default(), output));
     }
 
     /// The bytes that have arrived and were not returned yet.
@@ -135,7 +137,8 @@ impl Reader {
 
     /// Completes when the input has grown, so WebSocket pings do not count for the keep-alive.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Reason>> {
-        let (mut space, before) = ([MaybeUninit::uninit(); READ_BYTES], self.input.len());
+        let mut space = [MaybeUninit::uninit(); READ_BYTES];
+        let before = self.input.len();
         while self.input.len() == before {
             self.status?;
             let mut buffer = ReadBuf::uninit(&mut space);

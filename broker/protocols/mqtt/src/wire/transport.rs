@@ -19,7 +19,8 @@ pub(crate) struct Wire {
 
 impl Wire {
     pub(crate) fn new(stream: PeerStream) -> Self {
-        let ((read, write), output) = (tokio::io::split(stream), Arc::<Output>::default());
+        let (read, write) = tokio::io::split(stream);
+        let output = Arc::<Output>::default();
         Self { reader: Reader::new(read), writer: Writer::new(write, output.clone()), output }
     }
 

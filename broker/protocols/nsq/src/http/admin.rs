@@ -73,7 +73,8 @@ async fn change_topic(
         Action::Empty => topic.empty(None).await?,
         Action::SetPaused(paused) => topic.set_paused(None, paused).await?,
         Action::Delete => {
-            let (name, is_partitioned) = (name.topic(call.cx.namespace), topic.partitions(false).await? > 0);
+            let name = name.topic(call.cx.namespace);
+            let is_partitioned = topic.partitions(false).await? > 0;
             deleter.delete(call.session, &name, is_partitioned).await.map_err(HttpError::of_rest)?;
         }
     }
@@ -86,7 +87,8 @@ async fn change_channel(
     channel: &Name,
     action: Action,
 ) -> Result<(), HttpError> {
-    let (topic, subscription) = (call.cx.topic(call.session, topic).await?, channel.subscription());
+    let topic = call.cx.topic(call.session, topic).await?;
+    let subscription = channel.subscription();
     match action {
         Action::Create if channel.is_ephemeral() => {
             return Err(

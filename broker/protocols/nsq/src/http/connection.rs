@@ -100,7 +100,9 @@ pub(crate) async fn serve(cx: Context<'_>, stream: Stream, deleter: &dyn TopicCh
 
 impl<'a> Connection<'a> {
     async fn handle(&mut self, request: Request<Incoming>) -> Result<Reply, HttpError> {
-        let ((head, body), cx, deleter) = (request.into_parts(), self.cx, self.deleter);
+        let (head, body) = request.into_parts();
+        let cx = self.cx;
+        let deleter = self.deleter;
         let route = match Route::find(head.uri.path()) {
             None => return Err(HttpError::new(StatusCode::NOT_FOUND, "NOT_FOUND")),
             Some((method, route)) if method == head.method => route,
@@ -115,7 +117,8 @@ impl<'a> Connection<'a> {
         if matches!(route, Route::Ping) {
             return stats::ping(cx);
         }
-        let (authorization, query) = (head.headers.get(AUTHORIZATION), head.uri.query().unwrap_or_default());
+        let authorization = head.headers.get(AUTHORIZATION);
+        let query = head.uri.query().unwrap_or_default();
         if matches!(route, Route::Lookup)
             && cx.requires_authentication()
             && matches!(self.credentials(authorization), Credentials::None | Credentials::Certificate(_))

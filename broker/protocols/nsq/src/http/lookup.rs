@@ -10,8 +10,10 @@ use serde_json::json;
 /// Names the owners of a topic's partitions. Any broker would do, but an owner saves a hop.
 pub(super) async fn lookup(call: Call<'_>) -> Result<Reply, HttpError> {
     let name = call.topic()?;
-    let (topic, base) = (call.cx.topic(call.session, &name).await?, name.topic(call.cx.namespace));
-    let (partitions, mut owners) = (topic.partitions(false).await?, Vec::new());
+    let topic = call.cx.topic(call.session, &name).await?;
+    let base = name.topic(call.cx.namespace);
+    let partitions = topic.partitions(false).await?;
+    let mut owners = Vec::new();
     for index in 0..partitions.max(1) {
         let partition = if partitions == 0 { base.clone() } else { base.partition(index) };
         let owner = call.session.lookup(&partition).await?.member;
@@ -19,7 +21,8 @@ pub(super) async fn lookup(call: Call<'_>) -> Result<Reply, HttpError> {
             owners.push(owner);
         }
     }
-    let (channels, producers) = (channels_of(&topic).await?, call.cx.shared.nodes.among(&owners).await);
+    let channels = channels_of(&topic).await?;
+    let producers = call.cx.shared.nodes.among(&owners).await;
     Ok(Reply::Json(json!({"channels": channels, "producers": producers})))
 }
 

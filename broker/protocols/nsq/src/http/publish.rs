@@ -36,7 +36,8 @@ impl<'a> Producer<'a> {
     }
 
     pub(super) async fn publish_many(&mut self, call: Call<'_>, body: Incoming) -> Result<Reply, HttpError> {
-        let (body, topic) = (read(call.cx, body, "BODY_TOO_BIG").await?, call.topic()?);
+        let body = read(call.cx, body, "BODY_TOO_BIG").await?;
+        let topic = call.topic()?;
         let bodies = match call.parameter("binary").as_deref() {
             None | Some("false" | "0") => split_lines(&body.freeze())?,
             Some(_) => split_binary(body, call.cx.core().config().max_message())?,
@@ -62,7 +63,8 @@ impl<'a> Producer<'a> {
 
 /// Reads a body of at most the message size limit. Meanwhile, a new connection may replace this one.
 async fn read(cx: Context<'_>, mut body: Incoming, too_big: &'static str) -> Result<BytesMut, HttpError> {
-    let (max, mut bytes) = (cx.core().config().max_message() as u64, BytesMut::new());
+    let max = cx.core().config().max_message() as u64;
+    let mut bytes = BytesMut::new();
     let read_all = async {
         while body.size_hint().lower().saturating_add(bytes.len() as u64) <= max {
             let Some(frame) = body.frame().await else { return Ok(bytes) };

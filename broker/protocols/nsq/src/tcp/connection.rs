@@ -26,7 +26,8 @@ const COMBINE_FROM: usize = 16;
 
 fn log_tls_failure(cx: Context<'_>, error: &io::Error) {
     if let Some(suppressed) = cx.shared.tls_failure_log.admit(cx.core().clock().mono()) {
-        let (code, error) = (geminga_common::error::Code::TLS_HANDSHAKE, geminga_common::tls::explain(error));
+        let code = geminga_common::error::Code::TLS_HANDSHAKE;
+        let error = geminga_common::tls::explain(error);
         tracing::warn!(%code, cx.address, %error, suppressed, "a TLS handshake failed");
     }
 }
@@ -85,12 +86,14 @@ impl<'a> Connection<'a> {
     async fn run(&mut self, transport: &mut Transport) -> Result<(), Closed> {
         let heartbeat = self.handshake.settings.heartbeat;
         let period = heartbeat.unwrap_or(SHRINK_INTERVAL);
-        let (mut ticks, mut missed) = (interval_at(Instant::now() + period, period), 0);
+        let mut ticks = interval_at(Instant::now() + period, period);
+        let mut missed = 0;
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.execute_buffered(transport).await?.is_continue() {
             // Decompression can make progress without touching the socket.
             tokio::task::consume_budget().await;
-            let (may_read, may_deliver) = (self.may_read(transport), transport.backlog() < OUTPUT_FULL);
+            let may_read = self.may_read(transport);
+            let may_deliver = transport.backlog() < OUTPUT_FULL;
             tokio::select! {
                 progress = transport.exchange(may_read) => match progress? {
                     // The socket accepts small writes even if the client is dead.
@@ -209,7 +212,8 @@ impl<'a> Connection<'a> {
         if self.publishers.must_evict_for(&publish.topic) {
             self.window.answer_all(out).await?;
         }
-        let (code, delay) = (publish.failure_code(), publish.delay.unwrap_or_default());
+        let code = publish.failure_code();
+        let delay = publish.delay.unwrap_or_default();
         let commands = if publish.is_batch { 1 } else { publish.bodies.len() };
         // A small message costs more than its body.
         let bytes = publish.bodies.iter().map(|body| size_of_val(body) + body.len()).sum();

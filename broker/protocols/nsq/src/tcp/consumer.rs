@@ -39,11 +39,13 @@ impl<'a> Consumer<'a> {
         if handshake.settings.heartbeat.is_none() {
             return Err(Code::INVALID.with("SUB needs heartbeats"));
         }
-        let (timeout, durable) = (handshake.settings.message_timeout, !channel.is_ephemeral());
+        let timeout = handshake.settings.message_timeout;
+        let durable = !channel.is_ephemeral();
         let options =
             SubscribeOptions { name: channel.subscription(), durable, fifo: false, start: Start::Unclaimed };
         let (session, client) = handshake.identity().await?;
-        let (is_ephemeral, topic) = (topic.is_ephemeral(), cx.topic(session, topic).await.map_err(failed)?);
+        let is_ephemeral = topic.is_ephemeral();
+        let topic = cx.topic(session, topic).await.map_err(failed)?;
         let receiver = topic.receiver(client, options, timeout).await.map_err(failed)?;
         if is_ephemeral {
             topic.make_ephemeral().await.map_err(failed)?;
@@ -83,7 +85,8 @@ impl<'a> Consumer<'a> {
 
     /// Handles `first`, and the events that are ready behind it until the output is full.
     pub(super) fn handle(&mut self, first: Event, out: &mut Frames) {
-        let (mut next, now) = (Some(first), self.cx.core().clock().mono());
+        let mut next = Some(first);
+        let now = self.cx.core().clock().mono();
         while let Some(event) = next {
             match event {
                 Event::Delivery(delivery) => self.deliver(&delivery, now, out),

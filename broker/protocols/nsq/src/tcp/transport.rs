@@ -67,8 +67,9 @@ impl Transport {
         self.flush().await?;
         if let Some(acceptor) = tls {
             // Bytes that arrived in plain text must not count as protected.
-            let (Stream::Plain(socket), true) = (self.stream, self.input.is_empty()) else {
-                return Err(io::Error::other("the client sent data before the TLS handshake"));
+            let socket = match self.stream {
+                Stream::Plain(socket) if self.input.is_empty() => socket,
+                _ => return Err(io::Error::other("the client sent data before the TLS handshake")),
             };
             self.stream = acceptor.accept(socket).await?;
             self.out.ok();

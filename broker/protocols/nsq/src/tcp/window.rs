@@ -35,7 +35,8 @@ impl Window {
     }
 
     pub(super) fn push(&mut self, stored: Stored, commands: usize, bytes: usize, failure_code: Code) {
-        (self.commands, self.bytes) = (self.commands + commands, self.bytes + bytes);
+        self.commands = self.commands + commands;
+        self.bytes = self.bytes + bytes;
         self.pending.push_back(Pending { stored, commands, bytes, failure_code });
     }
 
@@ -46,7 +47,8 @@ impl Window {
         let Some(oldest) = self.pending.front_mut() else { return std::future::pending().await };
         let result = (&mut oldest.stored).await.map_err(|error| oldest.failure_code.because(error));
         let commands = oldest.commands;
-        (self.commands, self.bytes) = (self.commands - commands, self.bytes - oldest.bytes);
+        self.commands = self.commands - commands;
+        self.bytes = self.bytes - oldest.bytes;
         self.pending.pop_front();
         result.map(|_| commands).inspect_err(|_| *self = Self::default())
     }
@@ -82,7 +84,8 @@ mod tests {
     fn no_answer_overtakes_a_slow_or_failed_publish() {
         let failed = ready(Err(LeaseError::Quota(String::new()))).boxed();
         for (second, outcome) in [(pending().boxed(), Ok(())), (failed, Err(Code::PUB_FAILED.with("")))] {
-            let (mut window, mut out) = (Window::default(), Frames::default());
+            let mut window = Window::default();
+            let mut out = Frames::default();
             [stored(), second, stored()].into_iter().for_each(|it| window.push(it, 1, 1, Code::PUB_FAILED));
             assert_eq!((window.answer_stored(&mut out), window.answer_stored(&mut out)), (outcome, Ok(())));
             assert_eq!(out.0, b"\0\0\0\x06\0\0\0\0OK");

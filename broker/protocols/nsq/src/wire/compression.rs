@@ -95,13 +95,15 @@ fn snappy_checksum(block: &[u8]) -> [u8; CHECKSUM_BYTES] {
 
 fn decode_snappy(input: &mut BytesMut, out: &mut BytesMut) -> Option<bool> {
     let Some((header, rest)) = input.split_first_chunk() else { return Some(false) };
-    let (size, kind) = ((u32::from_le_bytes(*header) >> 8) as usize, header[0]);
+    let size = (u32::from_le_bytes(*header) >> 8) as usize;
+    let kind = header[0];
     if size > CHECKSUM_BYTES + snap::raw::max_compress_len(SNAPPY_BLOCK_MAX) {
         return None;
     }
     let Some(chunk) = rest.get(..size) else { return Some(false) };
     if kind < SKIPPABLE_CHUNKS {
-        let ((checksum, data), start) = (chunk.split_first_chunk()?, out.len());
+        let (checksum, data) = chunk.split_first_chunk()?;
+        let start = out.len();
         match kind {
             COMPRESSED_CHUNK => {
                 out.put_bytes(
@@ -134,7 +136,8 @@ fn deflate(deflater: &mut Compress, plain: &[u8], out: &mut Vec<u8>) -> io::Resu
 }
 
 fn inflate(inflater: &mut Decompress, input: &mut BytesMut, out: &mut BytesMut) -> Option<bool> {
-    let (read_before, mut step) = (inflater.total_in(), Vec::with_capacity(INFLATE_STEP));
+    let read_before = inflater.total_in();
+    let mut step = Vec::with_capacity(INFLATE_STEP);
     let status = inflater.decompress_vec(input, &mut step, FlushDecompress::None).ok()?;
     let read = (inflater.total_in() - read_before) as usize;
     input.advance(read);

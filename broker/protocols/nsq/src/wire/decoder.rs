@@ -87,7 +87,8 @@ impl Decoder {
 fn next_body(input: &[u8], topic: &Name, max: usize) -> Option<std::ops::Range<usize>> {
     let rest = input.strip_prefix(b"PUB ")?.strip_prefix(topic.as_str().as_bytes())?.strip_prefix(b"\n")?;
     let (size, rest) = rest.split_first_chunk()?;
-    let (start, size) = (input.len() - rest.len(), u32::from_be_bytes(*size) as usize);
+    let start = input.len() - rest.len();
+    let size = u32::from_be_bytes(*size) as usize;
     (1..=max.min(rest.len())).contains(&size).then(|| start..start + size)
 }
 

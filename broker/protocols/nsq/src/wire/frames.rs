@@ -26,8 +26,8 @@ impl Frames {
     }
 
     pub(crate) fn message(&mut self, id: MessageId, publish_ms: u64, attempt: u32, body: &[u8]) {
-        let (nanoseconds, attempt) =
-            (publish_ms.saturating_mul(1_000_000), attempt.try_into().unwrap_or(u16::MAX));
+        let nanoseconds = publish_ms.saturating_mul(1_000_000);
+        let attempt = attempt.try_into().unwrap_or(u16::MAX);
         self.frame(MESSAGE, &[&nanoseconds.to_be_bytes(), &attempt.to_be_bytes(), &id.0, body]);
     }
 

@@ -73,7 +73,8 @@ impl Settings {
         let request: Request = serde_json::from_slice(body).map_err(|error| {
             Code::BAD_BODY.with(format!("IDENTIFY has invalid JSON at column {}", error.column()))
         })?;
-        let (default, negotiates) = (Self::default(), request.feature_negotiation == Some(true));
+        let default = Self::default();
+        let negotiates = request.feature_negotiation == Some(true);
         let wants = |feature| negotiates && feature == Some(true);
         let heartbeat = match request.heartbeat_interval {
             Some(OFF) => None,

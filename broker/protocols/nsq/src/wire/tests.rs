@@ -12,7 +12,8 @@ const SESSION: &[u8] = b"  V2IDENTIFY\n\0\0\0\x02{}AUTH\n\0\0\0\x01sPUB t\r\n\0\
     REQ 0001000000000002 99999999\nTOUCH 0001000000000002\nNOP\nCLS\n";
 
 fn decode(bytes: &[u8]) -> Result<Vec<Command>, Code> {
-    let (mut decoder, mut input) = (Decoder::new(100), BytesMut::from(bytes));
+    let mut decoder = Decoder::new(100);
+    let mut input = BytesMut::from(bytes);
     std::iter::from_fn(|| decoder.next(&mut input).map_err(|error| error.code).transpose()).collect()
 }
 
@@ -33,7 +34,8 @@ fn every_command_is_parsed() {
 
 #[test]
 fn combining_changes_neither_the_commands_nor_the_errors() {
-    let (mut rng, mut combined) = (Rng::seeded(1), 0);
+    let mut rng = Rng::seeded(1);
+    let mut combined = 0;
     let parts: [&[u8]; 5] = [
         b"PUB t\n\0\0\0\x02ab",
         b"PUB tt\n\0\0\0\x01c",
@@ -45,7 +47,9 @@ fn combining_changes_neither_the_commands_nor_the_errors() {
         let mut bytes = b"  V2".to_vec();
         (0..10).for_each(|_| bytes.extend(parts[rng.below(16).saturating_sub(11) as usize]));
         bytes.truncate(bytes.len() - rng.below(8) as usize);
-        let (mut decoder, mut input, mut commands) = (Decoder::new(100), BytesMut::from(&*bytes), Vec::new());
+        let mut decoder = Decoder::new(100);
+        let mut input = BytesMut::from(&*bytes);
+        let mut commands = Vec::new();
         let result = loop {
             match decoder.next(&mut input) {
                 Ok(Some(Command::Publish(mut all))) => {
@@ -92,13 +96,15 @@ fn zero_and_null_select_the_defaults_and_features_need_negotiation() {
 
 #[test]
 fn snappy_agrees_with_the_library_and_checks_its_checksum() {
-    let (plain, mut read) = (SESSION.repeat(1000), Vec::new());
+    let plain = SESSION.repeat(1000);
+    let mut read = Vec::new();
     snap::read::FrameDecoder::new(&*compress(Compression::Snappy, &plain)).read_to_end(&mut read).unwrap();
     assert_eq!(read, plain);
 
     let mut encoder = snap::write::FrameEncoder::new(Vec::new());
     encoder.write_all(&plain).unwrap();
-    let (mut input, mut out) = (BytesMut::from(&*encoder.into_inner().unwrap()), BytesMut::new());
+    let mut input = BytesMut::from(&*encoder.into_inner().unwrap());
+    let mut out = BytesMut::new();
     let mut codec = Codec::new(Compression::Snappy);
     while codec.decode(&mut input, &mut out).unwrap() {}
     assert_eq!(out, plain);
@@ -109,7 +115,9 @@ fn snappy_agrees_with_the_library_and_checks_its_checksum() {
 fn input_expands_in_small_steps() {
     for compression in [Compression::Snappy, Compression::Deflate(6)] {
         let mut input = BytesMut::from(&*compress(compression, &vec![0; 1 << 20]));
-        let (mut codec, mut out, mut total) = (Codec::new(compression), BytesMut::new(), 0);
+        let mut codec = Codec::new(compression);
+        let mut out = BytesMut::new();
+        let mut total = 0;
         while codec.decode(&mut input, &mut out).unwrap() {
             assert!(out.len() <= 1 << 16);
             total += out.split().len();
@@ -120,7 +128,8 @@ fn input_expands_in_small_steps() {
 
 #[test]
 fn corrupt_input_is_parsed_alike_however_it_is_split() {
-    let (mut rng, long) = (Rng::seeded(1), SESSION.repeat(4));
+    let mut rng = Rng::seeded(1);
+    let long = SESSION.repeat(4);
     let seeds = [compress(Compression::Snappy, &long), compress(Compression::Deflate(6), &long), long];
     for seed in seeds.iter().cycle().take(1500) {
         let mut bytes = seed.clone();

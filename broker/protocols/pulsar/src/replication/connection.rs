@@ -117,7 +117,8 @@ impl Connection {
             has_output: Notify::new(),
             waiters: Mutex::default(),
         });
-        let (running, stop) = (shared.clone(), tasks.token().child_token());
+        let running = shared.clone();
+        let stop = tasks.token().child_token();
         let guard = stop.clone().drop_guard();
         tasks.spawn(format!("replication to {address}"), OnFailure::Log, async move {
             let Err(stall) = tokio::select! {
@@ -183,7 +184,8 @@ impl Connection {
 
     /// Reserves a producer id, and returns it with the answers to that producer's sends.
     pub(super) fn add_producer(&self) -> (u64, mpsc::Receiver<Answer>) {
-        let (id, (sender, answers)) = (self.next_id.fetch_add(1, Relaxed), mpsc::channel(SENDS_MAX + 1));
+        let id = self.next_id.fetch_add(1, Relaxed);
+        let (sender, answers) = mpsc::channel(SENDS_MAX + 1);
         self.shared.waiters.lock().producers.insert(id, sender);
         (id, answers)
     }
@@ -243,7 +245,8 @@ impl Shared {
     }
 
     async fn read_frames(&self, mut reader: ReadHalf) -> Result<Infallible, Stall> {
-        let (mut buffer, mut is_pinged) = (BytesMut::new(), false);
+        let mut buffer = BytesMut::new();
+        let mut is_pinged = false;
         let malformed = || self.lost("the answer is not the Pulsar protocol; check the port and TLS");
         loop {
             buffer.reserve(READ_BYTES);

@@ -39,7 +39,9 @@ pub(crate) fn intercept(
     let own = cx.core.config().replication_name();
     let marker = markers::decode(kind, parts.payload(), source_cluster(&producer.name)?, own);
     let highest = if expects_positions { Some(markers::RECEIPT_FLAG) } else { entry.ids.highest };
-    let (peer, producer, first) = (cx.peer.clone(), producer.clone(), entry.ids.first);
+    let peer = cx.peer.clone();
+    let producer = producer.clone();
+    let first = entry.ids.first;
     let respond = move || {
         marker.into_iter().for_each(|marker| producer.marker(marker));
         // The message id means nothing. With (-1, -1), Pulsar would log a dropped message for each marker.

@@ -145,7 +145,8 @@ mod tests {
         };
         for _ in 0..2000 {
             let [ledger, entry] = [(); 2].map(|()| rng.next_u64() >> rng.below(64));
-            let (id, end) = (entry.to_string(), Position::new(LedgerId(ledger), EntryId(entry)));
+            let id = entry.to_string();
+            let end = Position::new(LedgerId(ledger), EntryId(entry));
             let frontier =
                 [(id.clone(), SourcePosition { incarnation: ledger.checked_sub(9), position: end })];
             let consumed = Marker::Consumed(SubscriptionName::parse("s").unwrap(), frontier.into());

@@ -76,10 +76,12 @@ impl Pool {
 
     /// A connection to any address of the service URL.
     pub(super) async fn service(&self) -> Result<Arc<Connection>, Stall> {
-        let (all, first) = (&self.endpoint.brokers, self.preferred.load(Relaxed));
+        let all = &self.endpoint.brokers;
+        let first = self.preferred.load(Relaxed);
         let mut index = first;
         loop {
-            let (result, next) = (self.connect(&all[index], None).await, (index + 1) % all.len());
+            let result = self.connect(&all[index], None).await;
+            let next = (index + 1) % all.len();
             if result.is_ok() || next == first {
                 self.preferred.store(index, Relaxed);
                 return result;
@@ -94,7 +96,8 @@ impl Pool {
         service: &Arc<Connection>,
         topic: &TopicName,
     ) -> Result<Arc<Connection>, Stall> {
-        let (mut connection, mut authoritative) = (service.clone(), None);
+        let mut connection = service.clone();
+        let mut authoritative = None;
         for _ in 0..REDIRECTS_MAX {
             let response = connection.request(Type::Lookup, |c, request_id| {
                 c.lookup_topic = Some(Box::new(wire::CommandLookupTopic {

@@ -55,7 +55,8 @@ impl<'a> Sender<'a> {
         clock: &'a dyn Clock,
         connection: Arc<Connection>,
     ) -> Result<Self, Stall> {
-        let ((id, answers), (in_flight, schemas)) = (connection.add_producer(), Default::default());
+        let (id, answers) = connection.add_producer();
+        let (in_flight, schemas) = Default::default();
         let mut sender =
             Self { replicator, clock, connection, id, answers, in_flight, schemas, has_progressed: false };
         match sender.create_producer(None).await {
@@ -147,7 +148,8 @@ impl<'a> Sender<'a> {
     }
 
     async fn send_entry(&mut self, position: Position, payload: Bytes, messages: u32) -> Result<(), Stall> {
-        let (replicator, bytes) = (self.replicator, payload.len());
+        let replicator = self.replicator;
+        let bytes = payload.len();
         let malformed = || Refused.with(format!("entry {position} is not a Pulsar message"));
         let parts = parse_payload(payload).map_err(|_| malformed())?;
         let view = MetadataView::parse(parts.metadata()).map_err(|_| malformed())?;
@@ -163,7 +165,8 @@ impl<'a> Sender<'a> {
             Some(local) => self.remote_version(local).await?,
             None => None,
         };
-        let (ledger, entry) = (position.ledger.0, position.entry.0);
+        let ledger = position.ledger.0;
+        let entry = position.entry.0;
         let replica = Replica {
             source: replicator.source(),
             incarnation: replicator.incarnation(),
@@ -234,7 +237,8 @@ impl<'a> Sender<'a> {
                 .collect(),
         };
         let response = self.connection.request(Type::GetOrCreateSchema, |c, request_id| {
-            let (topic, producer_name) = (self.replicator.topic().to_string(), Some(self.name()));
+            let topic = self.replicator.topic().to_string();
+            let producer_name = Some(self.name());
             c.get_or_create_schema =
                 Some(Box::new(wire::CommandGetOrCreateSchema { request_id, topic, schema, producer_name }));
         });

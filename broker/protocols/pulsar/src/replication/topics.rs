@@ -22,7 +22,8 @@ pub(super) async fn ensure(
     topic: &TopicName,
     wanted: u32,
 ) -> Result<(), Stall> {
-    let (base, endpoint) = (topic.base(), &pool.endpoint);
+    let base = topic.base();
+    let endpoint = &pool.endpoint;
     let fits = |count: u32| topic.partition_index().map_or(count == 0, |index| index < count);
     let mismatch = |count| {
         Partitions.with(format!("the topic has {wanted} partitions here and {count} in the other cluster"))

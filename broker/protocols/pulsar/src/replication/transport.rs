@@ -61,8 +61,8 @@ impl PulsarTransport {
     }
 
     fn pool(&self, replicator: &Replicator, endpoint: &Endpoint) -> Arc<Pool> {
-        let (mut pools, key) =
-            (self.pools.lock(), (replicator.target().to_owned(), replicator.topic().tenant().clone()));
+        let mut pools = self.pools.lock();
+        let key = (replicator.target().to_owned(), replicator.topic().tenant().clone());
         if let Some(pool) = pools.get(&key).and_then(Weak::upgrade).filter(|pool| pool.endpoint == *endpoint)
         {
             return pool;

@@ -64,8 +64,8 @@ fn level(kind: Type) -> Option<Level> {
 }
 
 fn command(kind: Type, tenant: &str) -> BaseCommand {
-    let (mut c, topic) =
-        (BaseCommand { r#type: kind as i32, ..Default::default() }, format!("{tenant}/ns/t"));
+    let mut c = BaseCommand { r#type: kind as i32, ..Default::default() };
+    let topic = format!("{tenant}/ns/t");
     match kind {
         Type::Lookup => c.lookup_topic.get_or_insert_default().topic = topic,
         Type::PartitionedMetadata => c.partition_metadata.get_or_insert_default().topic = topic,
@@ -78,7 +78,8 @@ fn command(kind: Type, tenant: &str) -> BaseCommand {
         Type::GetOrCreateSchema => c.get_or_create_schema.get_or_insert_default().topic = topic,
         Type::Subscribe => {
             let subscribe = c.subscribe.get_or_insert_default();
-            (subscribe.topic, subscribe.subscription) = (topic, "s".to_owned());
+            subscribe.topic = topic;
+            subscribe.subscription = "s".to_owned();
             subscribe.sub_type = wire::command_subscribe::SubType::Shared as i32;
         }
         Type::AddPartitionToTxn => c.add_partition_to_txn.get_or_insert_default().partitions.push(topic),
@@ -151,8 +152,8 @@ async fn every_command_allows_exactly_the_callers_of_its_level() {
 async fn a_consumer_id_of_another_connection_gives_no_access() {
     let address = secure_server().await;
     let caller = |role| CALLERS.iter().find(|caller| caller.role == role).unwrap();
-    let (mut owner, mut other) =
-        (connect(address, caller("consumer")).await, connect(address, caller("nobody")).await);
+    let mut owner = connect(address, caller("consumer")).await;
+    let mut other = connect(address, caller("nobody")).await;
     assert!(owner.request(&command(Type::Subscribe, "own")).await.success.is_some());
     let unsubscribe = BaseCommand {
         r#type: Type::Unsubscribe as i32,
@@ -176,7 +177,8 @@ async fn an_initial_subscription_needs_the_consume_permission() {
 async fn missing_unknown_and_oversized_credentials_get_an_error_and_are_disconnected() {
     let address = secure_server().await;
     for (method, bytes) in [("none", 0), ("tls", 0), ("sasl", 4), ("token", 1 << 20)] {
-        let (auth_method_name, auth_data) = (Some(method.to_owned()), Some(vec![b'x'; bytes].into()));
+        let auth_method_name = Some(method.to_owned());
+        let auth_data = Some(vec![b'x'; bytes].into());
         let (mut client, answer) =
             open(address, wire::CommandConnect { auth_method_name, auth_data, ..Default::default() }).await;
         assert_eq!(error_of(&answer), Some(ServerError::AuthenticationError), "{method}");

@@ -59,7 +59,8 @@ async fn count_message(client: &mut TestClient, received: &mut [u64]) {
 #[tokio::test]
 async fn unacknowledged_messages_are_redelivered_a_few_megabytes_at_a_time() {
     for kind in [SubType::Shared, SubType::KeyShared] {
-        let (server, peer) = (start_default().await, Peer::new(1, "/c".into()));
+        let server = start_default().await;
+        let peer = Peer::new(1, "/c".into());
         let topic = publish(&server, "t", 12, MIB).await;
         let consumer = subscribe(&server, &topic, &peer, 1, kind).await;
         consumer.flow(1000);
@@ -83,7 +84,8 @@ async fn unacknowledged_messages_are_redelivered_a_few_megabytes_at_a_time() {
 
 #[tokio::test]
 async fn many_consumers_share_the_space_of_one_connection() {
-    let (server, peer) = (start_default().await, Peer::new(1, "/c".into()));
+    let server = start_default().await;
+    let peer = Peer::new(1, "/c".into());
     let topic = publish(&server, "t", 6, MIB / 2).await;
     for id in 0..40 {
         subscribe(&server, &topic, &peer, id, SubType::Exclusive).await.flow(1000);
@@ -126,7 +128,8 @@ async fn wait_for_reads(topic: &TopicHandle, count: usize) {
 
 #[tokio::test]
 async fn a_consumer_that_waits_for_storage_delays_no_other_on_its_connection() {
-    let (cluster, peer) = (TestCluster::new(1), Peer::new(1, "/c".into()));
+    let cluster = TestCluster::new(1);
+    let peer = Peer::new(1, "/c".into());
     let (server, cold) = cold_topic(&cluster).await;
     for id in 0..4 {
         subscribe(&server, &cold, &peer, id, SubType::Exclusive).await.flow(1000);
@@ -156,7 +159,8 @@ async fn a_consumer_that_waits_for_storage_delays_no_other_on_its_connection() {
 
 #[tokio::test]
 async fn entries_read_under_a_grant_are_queued_even_if_others_have_filled_the_outbox() {
-    let (cluster, peer) = (TestCluster::new(1), Peer::new(1, "/c".into()));
+    let cluster = TestCluster::new(1);
+    let peer = Peer::new(1, "/c".into());
     let (server, topic) = cold_topic(&cluster).await;
     subscribe(&server, &topic, &peer, 1, SubType::Exclusive).await.flow(1000);
     topic.settled().await;
@@ -176,7 +180,8 @@ async fn messages_of_closed_ledgers_are_marked_as_catching_up() {
     let server = start(&TestCluster::new(1), Config { ledger_entries: 2, ..Config::default() }).await;
     let forever = Retention { time_minutes: -1, size_mb: -1 };
     server.set_policies(|policies| policies.retention_policies = Some(forever)).await;
-    let (topic, peer) = (publish(&server, "t", 5, 10).await, Peer::new(1, "/c".into()));
+    let topic = publish(&server, "t", 5, 10).await;
+    let peer = Peer::new(1, "/c".into());
     let consumer = subscribe(&server, &topic, &peer, 1, SubType::Exclusive).await;
     let mut catching_up = Vec::new();
     for entry in 0..5 {

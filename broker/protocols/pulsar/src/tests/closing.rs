@@ -116,7 +116,8 @@ async fn the_first_producer_of_a_reloaded_topic_over_its_quota_is_refused() {
 async fn a_go_consumer_that_missed_its_close_command_gets_it_again() {
     let server = start_default().await;
     let mut client = connect_as(listen(&server), "Pulsar-Go-v0.17.0").await;
-    let (topic_name, subscription) = (topic("t").to_string(), "s".into());
+    let topic_name = topic("t").to_string();
+    let subscription = "s".into();
     let subscribe = wire::CommandSubscribe { topic: topic_name, subscription, ..Default::default() };
     let subscribe = command(Type::Subscribe, |c| c.subscribe = Some(Box::new(subscribe)));
     assert_eq!(client.request(&subscribe).await.r#type(), Type::Success);
@@ -135,7 +136,8 @@ async fn add_unanswered(
     request: u64,
     mode: AccessMode,
 ) -> Result<(Arc<PulsarProducerSink>, Producer), TopicError> {
-    let (id, request) = (ProducerId(request), RequestId(request));
+    let id = ProducerId(request);
+    let request = RequestId(request);
     peer.slots().producers.insert(id, ProducerSlot::Pending(request));
     let sink = PulsarProducerSink::new(&server.core, peer.clone(), id, request);
     let spec = ProducerSpec { id: id.0, mode, ..ProducerSpec::new(peer.clone(), sink.clone()) };
@@ -153,7 +155,8 @@ enum Answer {
 /// Returns all commands that the broker has queued for a connection.
 async fn answers(peer: &Arc<Peer>) -> Vec<Answer> {
     peer.outbox.finish();
-    let ((mut client, _writer), mut answers) = (TestClient::of(peer).await, Vec::new());
+    let (mut client, _writer) = TestClient::of(peer).await;
+    let mut answers = Vec::new();
     while let Some(command) = client.next().await {
         answers.push(match (&command.error, &command.producer_success) {
             (Some(error), _) => Answer::Error(error.request_id, error.error()),
@@ -177,7 +180,8 @@ async fn a_producer_that_is_closed_before_its_answer_gets_an_error_and_no_close_
         ("terminate", Some(terminate), ServerError::TopicTerminatedError),
     ];
     for (what, close, expected) in table {
-        let (server, peer) = (start_default().await, Peer::new(1, "/t".into()));
+        let server = start_default().await;
+        let peer = Peer::new(1, "/t".into());
         add_unanswered(&server, &peer, 77, AccessMode::Shared).await.unwrap();
         // The client has reused this producer's id for a new request, which must be left alone.
         add_unanswered(&server, &peer, 5, AccessMode::Shared).await.unwrap();
@@ -235,7 +239,8 @@ async fn a_producer_whose_connection_is_paused_keeps_its_name() {
         .set_policies(|policies| policies.publish_max_message_rate.extend([(config.cluster.clone(), rate)]))
         .await;
     let address = listen(&server);
-    let (mut holder, mut rival) = (connect(address).await, connect(address).await);
+    let mut holder = connect(address).await;
+    let mut rival = connect(address).await;
     let mut producer = producer(1);
     producer.producer.as_mut().unwrap().producer_name = Some("p".into());
     assert_eq!(holder.request(&producer).await.r#type(), Type::ProducerSuccess);

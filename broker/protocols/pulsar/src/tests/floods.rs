@@ -147,7 +147,8 @@ async fn a_flood_of_requests_that_are_slow_is_not_kept_in_memory() {
     metadata.stalls.send_replace(true);
     let mut out = BytesMut::new();
     encode_command(&partitions_of("persistent://public/default/there-is-none"), &mut out);
-    let (one, many) = (out.len(), FLOOD / out.len());
+    let one = out.len();
+    let many = FLOOD / out.len();
     let out = out.repeat(many);
     let (mut reader, mut writer) = socket.into_split();
     let (seen, mut written) = watch::channel(0);
@@ -209,7 +210,8 @@ async fn connected(address: SocketAddr) -> TcpStream {
 
 /// Reads the next `count` commands of this kind.
 async fn answers(socket: &mut TcpStream, kind: Type, count: usize) -> Vec<BaseCommand> {
-    let (mut buffer, mut found) = (BytesMut::new(), Vec::new());
+    let mut buffer = BytesMut::new();
+    let mut found = Vec::new();
     while found.len() < count {
         assert!(socket.read_buf(&mut buffer).await.unwrap() > 0, "closed before its answer");
         while let Some(frame) = next_frame(&mut buffer, FrameLimits::default()).unwrap() {

@@ -63,7 +63,8 @@ impl TestClient {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (ours, theirs) =
             tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
-        let (peer, socket) = (peer.clone(), WriteHalf::Plain(ours.unwrap().into_split().1));
+        let peer = peer.clone();
+        let socket = WriteHalf::Plain(ours.unwrap().into_split().1);
         let writer = tokio::spawn(async move {
             drop(drain(&peer, socket, Default::default(), &LowPriorityPool::inline()).await)
         });

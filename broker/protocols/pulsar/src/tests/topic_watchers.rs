@@ -39,7 +39,8 @@ async fn expect_update(client: &mut TestClient, created: &[&str], deleted: &[&st
 #[tokio::test]
 async fn a_watcher_learns_of_matching_topics_and_partitions() {
     let server = start_default().await;
-    let (mut client, namespaces) = (connect(&server).await, server.admin.namespaces());
+    let mut client = connect(&server).await;
+    let namespaces = server.admin.namespaces();
     let old = server.admin.create_topic(&topic("a-old")).await.unwrap();
     let success = client.request(&watch(1, "a-.*", None)).await.watch_topic_list_success.unwrap();
     assert_eq!(success.topic, names(&["a-old"]));
@@ -68,7 +69,8 @@ async fn a_pattern_consumer_can_subscribe_to_an_unused_partition() {
     server.admin.namespaces().create_partitioned(&topic("p"), 1, Default::default()).await.unwrap();
     let mut command = BaseCommand { r#type: Type::Subscribe as i32, ..Default::default() };
     let subscribe = command.subscribe.get_or_insert_default();
-    (subscribe.topic, subscribe.subscription) = ("p-partition-0".to_owned(), "s".to_owned());
+    subscribe.topic = "p-partition-0".to_owned();
+    subscribe.subscription = "s".to_owned();
     subscribe.force_topic_creation = Some(false);
     assert_eq!(connect(&server).await.request(&command).await.error, None);
 }

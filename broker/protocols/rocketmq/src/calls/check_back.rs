@@ -87,10 +87,12 @@ impl CheckBack {
         client: Arc<Client>,
         checks: mpsc::Sender<Box<Check>>,
     ) -> Registration {
-        let (id, mut state) = (self.deps.core.next_id(), self.state.lock());
+        let id = self.deps.core.next_id();
+        let mut state = self.state.lock();
         state.producers.insert(id, Producer { client, checks });
         if !std::mem::replace(&mut state.is_polling, true) {
-            let (this, stop) = (self.clone(), self.deps.core.tasks().token());
+            let this = self.clone();
+            let stop = self.deps.core.tasks().token();
             self.deps.core.tasks().spawn("RocketMQ check-back", OnFailure::Log, async move {
                 stop.run_until_cancelled(this.run()).await;
             });
@@ -104,8 +106,9 @@ impl CheckBack {
     }
 
     async fn run(&self) {
-        let (mut polls, mut busy, mut ticks) =
-            (FuturesUnordered::new(), HashSet::new(), tokio::time::interval(POLL_INTERVAL));
+        let mut polls = FuturesUnordered::new();
+        let mut busy = HashSet::new();
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -123,7 +126,8 @@ impl CheckBack {
 
     /// The namespaces to poll now, or `None` if the last producer has left.
     fn namespaces(&self, busy: &HashSet<NamespaceName>) -> Option<HashMap<NamespaceName, Producers>> {
-        let (mut state, mut namespaces) = (self.state.lock(), HashMap::<_, Producers>::new());
+        let mut state = self.state.lock();
+        let mut namespaces = HashMap::<_, Producers>::new();
         state.quiet_until.retain(|_, until| Instant::now() < *until);
         let is_skipped = |it: &NamespaceName| busy.contains(it) || state.quiet_until.contains_key(it);
         for producer in state.producers.values() {
@@ -172,10 +176,8 @@ impl CheckBack {
             for Due { topic, group, .. } in
                 list(Operation::ListTopics, producers.groups.keys().cloned().collect()).await?.due
             {
-                let (name, key) = (
-                    Resource::Topic(names::in_namespace(namespace, &topic)?),
-                    checker(&topic, &group).into_owned(),
-                );
+                let name = Resource::Topic(names::in_namespace(namespace, &topic)?);
+                let key = checker(&topic, &group).into_owned();
                 let produced = Produced {
                     resource: wire::Resource { name: topic, ..Default::default() },
                     has_checker: true,

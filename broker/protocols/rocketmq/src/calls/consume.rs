@@ -60,8 +60,10 @@ pub(super) async fn receive(
     budgets: &Budgets,
 ) -> Result<Output, Status> {
     let request: ReceiveMessageRequest = decode(request)?;
-    let (poll, attempt) = (poll_of(&request, time_limit)?, crc32c(request.attempt_id.as_bytes()));
-    let (until, lease_ms) = (Instant::now() + poll.wait, poll.lease.as_millis() as u64);
+    let poll = poll_of(&request, time_limit)?;
+    let attempt = crc32c(request.attempt_id.as_bytes());
+    let until = Instant::now() + poll.wait;
+    let lease_ms = poll.lease.as_millis() as u64;
     let resource = request.message_queue.and_then(|queue| queue.topic);
     let (topic, group) = client.group(resource.as_ref(), request.group.as_ref()).await?;
     if request.auto_renew {
@@ -76,7 +78,8 @@ pub(super) async fn receive(
         if deliveries.is_empty() { Some(Code::MessageNotFound.with("no new message")) } else { ok() };
     let mut output = Output::of(&ReceiveMessageResponse { status, ..Default::default() });
     output.reserve(deliveries.iter().map(|it| it.message.payload.len() + USUAL_HEAD_BYTES).sum());
-    let (mut receipts, mut refusal) = (Vec::with_capacity(deliveries.len()), None);
+    let mut receipts = Vec::with_capacity(deliveries.len());
+    let mut refusal = None;
     for delivery in deliveries {
         let system = SystemProperties {
             store_timestamp: Some(Time::from_ms(delivery.publish_ms)),
@@ -151,8 +154,8 @@ async fn dead_letter(
     group: &Group,
     delivery: Delivery,
 ) -> Result<(), Status> {
-    let (target, receipt) =
-        (client.topic(Some(&names::dead_letters(&topic.resource, &group.name)))?, delivery.receipt);
+    let target = client.topic(Some(&names::dead_letters(&topic.resource, &group.name)))?;
+    let receipt = delivery.receipt;
     let failures = receipt.attempt.min(group.settings.max_attempts);
     let letter = message::dead_letter(message::identified(delivery), topic.name.local(), failures);
     target.publish(Arrival::Moved, &[letter]).await.inspect_err(|error| {

@@ -49,7 +49,8 @@ impl<'a> Call<'a> {
         metrics: &Metrics,
     ) {
         let method = self.uri.path().strip_prefix(SERVICE);
-        let (is_known, is_telemetry) = (method.is_some(), method == Some("Telemetry"));
+        let is_known = method.is_some();
+        let is_telemetry = method == Some("Telemetry");
         let (mut responses, result) = match client {
             _ if !is_known => {
                 (Responses::start(self.respond), Err(Code::NotImplemented.with("unknown service")))

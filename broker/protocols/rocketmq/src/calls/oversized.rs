@@ -22,7 +22,8 @@ pub(super) async fn fit(client: &Client, message: Message, other_bytes: usize) -
     if client.kind != Kind::Node || fits(&message) {
         return Ok(message);
     }
-    let (topic, size) = (message.topic.clone().unwrap_or_default().name, message.body.len());
+    let topic = message.topic.clone().unwrap_or_default().name;
+    let size = message.body.len();
     let id = message.system_properties.as_ref().map(|it| it.message_id.clone()).unwrap_or_default();
     Box::pin(compress(message)).await.filter(fits).ok_or_else(|| {
         if let Some(suppressed) = client.deps.oversized_log.admit(client.deps.core.clock().mono()) {

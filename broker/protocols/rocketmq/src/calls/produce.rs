@@ -48,11 +48,13 @@ pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes
         && settings.appends_when_due
         && client.deps.core.has_level(Level::EXTENDED_STATE)
     {
-        let (message, partitions) = (to_stored(messages.remove(0)), topic.publisher().await?.partitions()?);
+        let message = to_stored(messages.remove(0));
+        let partitions = topic.publisher().await?.partitions()?;
         let partition = crc32c(entries[0].message_id.as_bytes()) % partitions;
         let (index, handle) =
             Box::pin(append_when_due(client, &topic, partition, Arrival::New, message)).await?;
-        (entries[0].offset, entries[0].recall_handle) = (index as i64, handle);
+        entries[0].offset = index as i64;
+        entries[0].recall_handle = handle;
     } else {
         let stored: Vec<_> = messages.into_iter().map(to_stored).collect();
         let published = topic.publish(Arrival::New, &stored).await?;
@@ -81,8 +83,8 @@ pub(crate) async fn append_when_due(
 ) -> Result<(u64, String), Status> {
     set_property(&mut message, REAL_TOPIC, topic.name.local());
     transactions::check_later_publish(client, topic, &message).await?;
-    let (message_id, due_ms) =
-        (&property(&message, ID).unwrap_or_default().to_owned(), message.deliver_at_ms.unwrap_or(0));
+    let message_id = &property(&message, ID).unwrap_or_default().to_owned();
+    let due_ms = message.deliver_at_ms.unwrap_or(0);
     let target = Target { topic: topic.name.clone(), partition };
     let stored = client.deps.timers.store(&topic.timer_writer, arrival, &target, message).await?;
     let recall =

@@ -25,7 +25,8 @@ pub(super) async fn serve(
     responses: &mut Responses,
     budgets: &Budgets,
 ) -> Result<(), Status> {
-    let ((sender, mut checks), mut registration) = (mpsc::channel(1), None);
+    let (sender, mut checks) = mpsc::channel(1);
+    let mut registration = None;
     loop {
         let mut command = TelemetryCommand { status: ok(), ..TelemetryCommand::default() };
         tokio::select! {
@@ -76,7 +77,8 @@ async fn answer(client: &Client, mut settings: Settings) -> Result<Settings, Sta
 }
 
 fn for_producer(client: &Client, settings: &mut Settings) -> Result<(), Status> {
-    let (publishing, core) = (settings.publishing.get_or_insert_default(), &client.deps.core);
+    let publishing = settings.publishing.get_or_insert_default();
+    let core = &client.deps.core;
     for topic in &publishing.topics {
         client.add_produced(&*client.topic(Some(topic))?, false);
     }
@@ -97,7 +99,8 @@ fn for_producer(client: &Client, settings: &mut Settings) -> Result<(), Status> 
 /// A client has one policy for all its topics. It gets that of the first FIFO topic by name, or else of the first.
 async fn for_consumer(client: &Client, settings: &mut Settings) -> Result<(), Status> {
     settings.publishing = None;
-    let (subscription, mut groups) = (settings.subscription.get_or_insert_default(), Vec::new());
+    let subscription = settings.subscription.get_or_insert_default();
+    let mut groups = Vec::new();
     Code::BadRequest
         .unless(subscription.subscriptions.len() <= ENTRIES_MAX, "a consumer has at most 4096 topics")?;
     for entry in &subscription.subscriptions {

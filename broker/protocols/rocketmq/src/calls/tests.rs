@@ -57,7 +57,8 @@ impl Node {
         let broker = Box::pin(cluster.add_broker()).await;
         let leases = Leases::start(&broker.server.core);
         let server = RocketMqServer::start(&broker.server.core, &leases);
-        let (session, connection) = (broker.server.session.clone(), leases.client("test", "test"));
+        let session = broker.server.session.clone();
+        let connection = leases.client("test", "test");
         let client = Client::new(
             server.deps.clone(),
             session,
@@ -102,7 +103,8 @@ impl Node {
 
     /// Runs only the first step of a commit, or the first two.
     async fn interrupted_commit(&self, id: &str, publishes: bool) {
-        let (id, topic) = (transactions::parse_id("t", id), self.client.topic(named("t").as_ref()).unwrap());
+        let id = transactions::parse_id("t", id);
+        let topic = self.client.topic(named("t").as_ref()).unwrap();
         let request =
             Request { sequence: Sequence::first(0, id), ..Request::new(Operation::Commit, "t", id) };
         let decided = self.server.deps.half_messages.call(topic.name.namespace(), request).await.unwrap();
@@ -161,7 +163,8 @@ impl Node {
 async fn a_crash_after_any_step_delivers_exactly_the_committed_messages() {
     let (cluster, owner, front) = start().await;
     let undecided = front.prepare("undecided").await;
-    let (dropped, decided) = (front.prepare("dropped").await, front.prepare("decided").await);
+    let dropped = front.prepare("dropped").await;
+    let decided = front.prepare("decided").await;
     assert_eq!(front.end(&dropped, Rollback).await, Code::Ok);
     assert_eq!(front.end(&front.prepare("finished").await, Commit).await, Code::Ok);
     front.interrupted_commit(&front.prepare("published").await, true).await;

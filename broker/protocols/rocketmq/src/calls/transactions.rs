@@ -32,12 +32,13 @@ pub(super) fn id_text(topic: &str, id: u64, message_id: &str) -> String {
 /// Stores a half message from gRPC, and returns its transaction id.
 pub(super) async fn begin(client: &Client, topic: &OpenTopic, message: Message) -> Result<String, Status> {
     let system = message.system_properties.clone().unwrap_or_default();
-    let (name, message_id) = (topic.name.local(), &system.message_id);
+    let name = topic.name.local();
+    let message_id = &system.message_id;
     // A message id in the form of a number might not be unique across topics.
     let is_derived = client.deps.core.has_level(Level::EXTENDED_STATE) && message_id.len() != 16;
     let id = if is_derived { parse_id(name, message_id) } else { Rng::from_system().next_u64() };
-    let (stored, own_delay_ms) =
-        (to_stored(message.clone()), system.orphaned_transaction_recovery_duration.and_then(Time::ms));
+    let stored = to_stored(message.clone());
+    let own_delay_ms = system.orphaned_transaction_recovery_duration.and_then(Time::ms);
     let request = Request { message: Some(Box::new(message)), ..Request::new(Operation::Prepare, name, id) };
     prepare(client, topic, (request, stored), own_delay_ms).await.map(|()| id_text(name, id, message_id))
 }
@@ -51,10 +52,12 @@ pub(crate) async fn prepare(
 ) -> Result<(), Status> {
     set_property(&mut stored, CHECKS, u32::MAX);
     check_later_publish(client, topic, &stored).await?;
-    let (settings, header) = (topic.send_settings()?, &mut request.header);
+    let settings = topic.send_settings()?;
+    let header = &mut request.header;
     header.first_check_ms =
         client.now_ms().saturating_add(own_delay_ms.unwrap_or(settings.check_delay_ms.into()));
-    (header.interval_ms, header.max_checks) = (settings.check_interval_ms, settings.max_checks);
+    header.interval_ms = settings.check_interval_ms;
+    header.max_checks = settings.max_checks;
     client.deps.half_messages.call(topic.name.namespace(), request).await.map(drop)
 }
 

@@ -35,7 +35,8 @@ impl Burst {
     /// Takes the messages if they fit, and returns the number of those before them.
     fn join(&self, more: &mut Vec<Message>, size: usize, bytes_max: usize) -> Option<u64> {
         let State::Open(messages, bytes) = &mut *self.state.lock() else { return None };
-        let (before, key) = (messages.len(), &messages[0].key);
+        let before = messages.len();
+        let key = &messages[0].key;
         (*bytes + size <= bytes_max && more.iter().all(|it| it.key == *key)).then(|| {
             *bytes += size;
             messages.append(more);

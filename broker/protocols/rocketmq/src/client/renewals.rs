@@ -83,7 +83,8 @@ impl Renewals {
         let releases = released.into_iter().map(|((_, receipt), held)| async move {
             held.subscription.release(receipt, RELEASE_DELAY).await
         });
-        let (all, stop) = (join_all(releases), self.tasks.token());
+        let all = join_all(releases);
+        let stop = self.tasks.token();
         self.tasks.spawn("RocketMQ release", OnFailure::Log, async move {
             stop.run_until_cancelled(all).await;
         });

@@ -78,8 +78,8 @@ impl Client {
         default_namespace: NamespaceName,
         kind: Kind,
     ) -> Self {
-        let (renewals, (ended, produced, producer_groups, topics)) =
-            (Renewals::new(deps.core.tasks().clone()), Default::default());
+        let renewals = Renewals::new(deps.core.tasks().clone());
+        let (ended, produced, producer_groups, topics) = Default::default();
 
         Self {
             deps,

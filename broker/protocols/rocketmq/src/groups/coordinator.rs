@@ -62,7 +62,8 @@ impl Coordinator for GroupShard {
 impl GroupShard {
     /// Returns when to notify the member that the member list has changed.
     fn join(&self, join: &Join, stream: u64, member: Member) -> Instant {
-        let (mut groups, now) = (self.groups.lock(), Instant::now());
+        let mut groups = self.groups.lock();
+        let now = Instant::now();
         let complete_at = if join.is_return { now + RETURN_TIME } else { now };
         let group =
             groups.entry(join.group.clone()).or_insert(Group { members: BTreeMap::new(), complete_at });
@@ -109,7 +110,9 @@ impl GroupShard {
     }
 
     async fn answer(&self, group: &str, request: Request) -> Option<Answer> {
-        let (mut answer, mut changes, now) = (Answer::default(), Vec::new(), self.clock.mono());
+        let mut answer = Answer::default();
+        let mut changes = Vec::new();
+        let now = self.clock.mono();
         let written = {
             let mut locks = self.locks.lock();
             match request {
@@ -153,7 +156,8 @@ impl Groups {
     }
 
     async fn serve(self: Arc<Self>, join: Join, mut stream: Stream<Notice, (u64, Request)>) -> Option<()> {
-        let (coordinator, id) = (self.table.local(&join.shard()).await.ok()?, self.core.next_id());
+        let coordinator = self.table.local(&join.shard()).await.ok()?;
+        let id = self.core.next_id();
         let member =
             |id| Member { id, description: join.description.clone(), notices: stream.sender.clone() };
         let mut announce_at = join.member.clone().map(|it| coordinator.join(&join, id, member(it)));

@@ -78,12 +78,16 @@ mod tests {
 
     #[test]
     fn a_lock_has_one_holder_until_it_is_released_or_expires_also_after_a_move() {
-        let (queue, changes, start) = (Queue("t".into(), 2), &mut Vec::new(), Mono::ZERO);
-        let (a, b) = (("g", &queue, "a@1"), ("g", &queue, "b@1"));
+        let queue = Queue("t".into(), 2);
+        let changes = &mut Vec::new();
+        let start = Mono::ZERO;
+        let a = ("g", &queue, "a@1");
+        let b = ("g", &queue, "b@1");
         assert!(Locks::load(Rows::new(), start).lock(a, true, start, changes));
         assert_eq!(*changes, [("g t 2".into(), Some("1 a@1".into()))]);
         let rows = changes.drain(..).map(|(key, value)| (key, value.unwrap())).collect();
-        let (mut locks, renewed) = (Locks::load(rows, start), start + LOCK_TIME / 2);
+        let mut locks = Locks::load(rows, start);
+        let renewed = start + LOCK_TIME / 2;
         locks.unlock(b, changes);
         assert!(!locks.lock(b, true, renewed, changes) && locks.lock(a, false, renewed, changes));
         assert!(!locks.lock(b, true, start + LOCK_TIME, changes) && changes.is_empty());

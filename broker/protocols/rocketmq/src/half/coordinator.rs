@@ -47,7 +47,8 @@ impl Coordinator {
         metrics: Arc<Metrics>,
     ) -> Result<Self, Status> {
         let name = SubscriptionName::parse(ROCKETMQ_SUBSCRIPTION).expect("a valid subscription name");
-        let (cursor, reader) = (log.cursor(&name).await?, Mutex::new(log.reader().await?));
+        let cursor = log.cursor(&name).await?;
+        let reader = Mutex::new(log.reader().await?);
         let (decisions, rows) = log.state().await?;
         let (appender, table, read_ahead) = Default::default();
         let this = Self { log, cursor, decisions, reader, appender, table, read_ahead, clock, metrics };
@@ -85,7 +86,8 @@ impl Coordinator {
     }
 
     pub(super) async fn handle(self: &Arc<Self>, request: &Request) -> Result<Response, Status> {
-        let (key, mut response) = (&request.header, Response::default());
+        let key = &request.header;
+        let mut response = Response::default();
         match request.operation() {
             Operation::Prepare => self.prepare(request).await?,
             Operation::Read => response.entry = self.read(key).await?.ok_or_else(unknown)?,
@@ -129,7 +131,9 @@ impl Coordinator {
         message.properties.push((HEADER_PROPERTY.to_owned(), request.header.to_text()));
         let options = PublishOptions { is_local: true, ..PublishOptions::default() };
         let batch = geminga_broker_lease::encode(&[message], options, self.clock.wall_ms())?;
-        let (this, header, (reply, stored)) = (self.clone(), request.header.clone(), Reply::channel());
+        let this = self.clone();
+        let header = request.header.clone();
+        let (reply, stored) = Reply::channel();
         let insert = Reply::new(move |result: Result<Result<Appended, BatchRefusal>, TopicError>| {
             if let Ok(Ok(Appended { position: Some(position), .. })) = result
                 && !this.table.lock().insert(header, position, State::Undecided)
@@ -167,7 +171,9 @@ impl Coordinator {
 
     async fn finish(self: &Arc<Self>, key: &Header, sequence: Sequence) -> Result<(), Status> {
         let positions = self.table.lock().get(key)?.positions.clone();
-        let (this, key, (reply, finished)) = (self.clone(), key.clone(), Reply::channel());
+        let this = self.clone();
+        let key = key.clone();
+        let (reply, finished) = Reply::channel();
         // The callback runs even if the request is cancelled.
         let receipt = Reply::new(move |durable| {
             if durable.is_ok() && this.table.lock().finish(&key, sequence) {
@@ -206,7 +212,8 @@ impl Coordinator {
     fn expire(&self, now_ms: u64) {
         let expired = self.table.lock().expire(now_ms);
         if !expired.is_empty() {
-            let (topic, count) = (self.reader.lock().topic().clone(), expired.len());
+            let topic = self.reader.lock().topic().clone();
+            let count = expired.len();
             tracing::warn!(%topic, count, "rolled back RocketMQ transactions that no producer has ended");
             self.metrics.count(Counter::RolledBack, count);
         }

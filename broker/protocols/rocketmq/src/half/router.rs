@@ -74,11 +74,13 @@ impl HalfMessages {
     }
 
     async fn attempt(self: &Arc<Self>, topic: &TopicName, request: &Request) -> Result<Response, Status> {
-        let (session, key) = (Session::internal(&self.core, topic.namespace()), Key::Topic(topic.clone()));
+        let session = Session::internal(&self.core, topic.namespace());
+        let key = Key::Topic(topic.clone());
         if session.remote_owner(&key).await?.is_none() {
             return self.handle(topic, request).await;
         }
-        let (mut route, (reply, response)) = (self.route(topic).lock_owned().await, oneshot::channel());
+        let mut route = self.route(topic).lock_owned().await;
+        let (reply, response) = oneshot::channel();
         let request = Request { namespace: topic.namespace().to_string(), ..request.clone() };
         route.is_used = true;
         route.remote.get_or_insert_with(|| Channel::new(session, key, Calls)).push((request, reply));
@@ -116,7 +118,8 @@ impl HalfMessages {
     fn route(self: &Arc<Self>, topic: &TopicName) -> Arc<AsyncMutex<Route>> {
         let mut routes = self.routes.lock();
         if routes.is_empty() {
-            let (this, stop) = (self.clone(), self.core.tasks().token());
+            let this = self.clone();
+            let stop = self.core.tasks().token();
             self.core.tasks().spawn("RocketMQ coordinators", OnFailure::Log, async move {
                 while stop.run_until_cancelled(sleep(IDLE_TIMEOUT)).await.is_some() && this.drop_idle() {}
             });

@@ -61,7 +61,8 @@ impl Table {
 
     /// Adds a stored entry. Returns `false` if its transaction is already decided.
     pub(super) fn insert(&mut self, header: Header, position: Position, state: State) -> bool {
-        let (id, next_check_ms) = (header.id, header.first_check_ms);
+        let id = header.id;
+        let next_check_ms = header.first_check_ms;
         let new =
             Transaction { header, positions: Vec::new(), state, checks: 0, next_check_ms, asked: Vec::new() };
         let transaction = self.by_id.entry(id).or_insert(new);
@@ -187,7 +188,8 @@ impl Table {
         let topics: HashSet<_> = topics.iter().map(String::as_str).collect();
         let check = |it: &mut Transaction| {
             if it.next_check_ms <= now_ms {
-                (it.checks, it.next_check_ms) = (it.checks + 1, now_ms + u64::from(it.header.interval_ms));
+                it.checks = it.checks + 1;
+                it.next_check_ms = now_ms + u64::from(it.header.interval_ms);
                 it.asked.clear();
             }
             if it.checks == 0 || it.asked.contains(&broker) {

@@ -77,7 +77,8 @@ pub(crate) async fn serve(
     let (notices, sent_notices) = mpsc::channel(NOTICES_MAX);
     let (checks, sent_checks) = mpsc::channel(1);
     let [remote, local] = addresses.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
-    let (closed, (commits, callers)) = (peer.deps.core.tasks().token().child_token(), Default::default());
+    let closed = peer.deps.core.tasks().token().child_token();
+    let (commits, callers) = Default::default();
     let _ends_logins = closed.clone().drop_guard();
     let context = Context {
         peer,
@@ -120,14 +121,15 @@ impl Connection<'_> {
         budgets: [&Budget; 2],
         permit: &ConnectionPermit,
     ) -> Result<(), Malformed> {
-        let ((reader, writer), context, meter) =
-            (stream.into_split(), self.context, &permit.connection().meter);
-        let (mut reader, mut writer) = (meter.clone().wrap(reader), meter.clone().wrap(writer));
-        let (mut idle, mut closed) = (
-            pin!(sleep(context.peer.deps.core.config().handshake_timeout())),
-            pin!(context.closed.cancelled()),
-        );
-        let (mut is_authenticated, mut charging) = (false, None::<BoxFuture<'_, Permit>>);
+        let (reader, writer) = stream.into_split();
+        let context = self.context;
+        let meter = &permit.connection().meter;
+        let mut reader = meter.clone().wrap(reader);
+        let mut writer = meter.clone().wrap(writer);
+        let mut idle = pin!(sleep(context.peer.deps.core.config().handshake_timeout()));
+        let mut closed = pin!(context.closed.cancelled());
+        let mut is_authenticated = false;
+        let mut charging = None::<BoxFuture<'_, Permit>>;
         while self.refusals < REFUSALS_MAX {
             self.start_requests()?;
             if !is_authenticated && !context.callers.is_empty() {
@@ -137,8 +139,8 @@ impl Connection<'_> {
             if self.arriving.0 > LARGE_BYTES && self.arriving.1.is_none() && charging.is_none() {
                 charging = Some(budgets[usize::from(is_authenticated)].take(self.arriving.0 as u64).boxed());
             }
-            let (has_room, may_read) =
-                (self.output.len() < UNSENT_BYTES_MAX, self.has_room() && charging.is_none());
+            let has_room = self.output.len() < UNSENT_BYTES_MAX;
+            let may_read = self.has_room() && charging.is_none();
             let missing = self.arriving.0.saturating_sub(self.input.len());
             if may_read && self.input.capacity() - self.input.len() < missing.max(READ_BYTES / 4) {
                 self.input.reserve(missing.max(if self.request_bytes > READ_BYTES {
@@ -193,7 +195,8 @@ impl Connection<'_> {
                 self.input = self.input[..].into();
             }
             if !request.is_response() {
-                (self.request_bytes, self.is_active) = (self.request_bytes + size, true);
+                self.request_bytes = self.request_bytes + size;
+                self.is_active = true;
                 self.requests.push(Box::pin(async move {
                     let _charge = charge;
                     (size, dispatch::run(context, &request).await)

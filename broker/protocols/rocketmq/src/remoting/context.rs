@@ -124,8 +124,8 @@ impl Context {
         if let Some(caller) = self.callers.find(request) {
             return Ok(caller);
         }
-        let (identity @ [access_key, token, named], core) =
-            (IDENTITY.map(|name| request.fields.get(name)), &self.peer.deps.core);
+        let identity @ [access_key, token, named] = IDENTITY.map(|name| request.fields.get(name));
+        let core = &self.peer.deps.core;
         // A name without a slash is RocketMQ's own kind of namespace, which only its cloud service uses.
         let namespace = [named, access_key.rsplit_once('/').map_or("", |it| it.0)]
             .into_iter()
@@ -143,19 +143,22 @@ impl Context {
         core.require_level(Level::EXTENDED_STATE, "RocketMQ's Remoting protocol").await?;
         ResponseCode::SystemBusy
             .unless(self.callers.known.lock().len() < CALLERS_MAX, "a connection may use 64 access keys")?;
-        let (session, peer) = (login.session().clone(), &self.peer);
+        let session = login.session().clone();
+        let peer = &self.peer;
         let client = Arc::new(
             Client::new(peer.deps.clone(), session, peer.client.clone(), namespace, Kind::Remoting)
                 .listed_on(&peer.listed, "Remoting"),
         );
-        let (watched, closed) = (client.clone(), self.closed.clone());
+        let watched = client.clone();
+        let closed = self.closed.clone();
         core.tasks().spawn("RocketMQ login", OnFailure::Log, async move {
             tokio::select! {
                 _ = login.ended() => closed.cancel(),
                 _ = closed.run_until_cancelled(watched.maintain()) => {}
             }
         });
-        let (identity, (consumers, check_backs)) = (identity.map(str::to_owned), Default::default());
+        let identity = identity.map(str::to_owned);
+        let (consumers, check_backs) = Default::default();
         let caller =
             Arc::new(Caller { identity, key, client, consumers, check_backs, inbox: Default::default() });
         self.callers.known.lock().push(caller.clone());

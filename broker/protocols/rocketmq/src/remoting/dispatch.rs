@@ -51,7 +51,8 @@ pub(super) struct Response {
 }
 
 pub(super) async fn run(cx: &Context, request: &Command) -> Response {
-    let (caller, mut charge) = (cx.caller(request).await, None);
+    let caller = cx.caller(request).await;
+    let mut charge = None;
     let is_unauthenticated = matches!(&caller, Err(refusal) if refusal.0 == ResponseCode::NoPermission);
     let result = match caller {
         Ok(caller) => handle(cx, &caller, request, &mut charge).await,

@@ -227,7 +227,8 @@ fn binary_header(mut input: &[u8]) -> Option<Command> {
     let code = input.try_get_i16().ok()?.into();
     let _language = input.try_get_u8().ok()?;
     let version = input.try_get_i16().ok()?.into();
-    let (id, flags) = (input.try_get_i32().ok()?, input.try_get_i32().ok()?);
+    let id = input.try_get_i32().ok()?;
+    let flags = input.try_get_i32().ok()?;
     let remark = String::from_utf8_lossy(take_sized(&mut input, 4)?).into_owned();
     let mut rest = take_sized(&mut input, 4)?;
     let mut fields = Fields::with_capacity(rest.len());
@@ -252,14 +253,18 @@ fn binary_header(mut input: &[u8]) -> Option<Command> {
 fn json_header(input: &[u8]) -> Option<Command> {
     let JsonHeader { code, opaque: id, flag: flags, version, remark, ext_fields } =
         serde_json::from_str(str::from_utf8(input).ok()?).ok()?;
-    let (code, fields, remark) = (code?.into(), ext_fields.unwrap_or_default(), remark.unwrap_or_default());
+    let code = code?.into();
+    let fields = ext_fields.unwrap_or_default();
+    let remark = remark.unwrap_or_default();
     Some(Command { code, fields, remark, id, flags, version, ..Command::default() })
 }
 
 impl Command {
     /// Parses a frame whose size [`frame_size`] has returned.
     pub(crate) fn decode(mut frame: Bytes) -> std::result::Result<Self, Malformed> {
-        let (_length, form, header_bytes) = (frame.get_u32(), frame.get_u8(), frame.get_uint(3) as usize);
+        let _length = frame.get_u32();
+        let form = frame.get_u8();
+        let header_bytes = frame.get_uint(3) as usize;
         let header = if form == 0 {
             json_header(&frame[..header_bytes])
         } else {
@@ -307,7 +312,8 @@ impl Command {
 
     /// Appends the frame without its body.
     pub(crate) fn encode_head(&self, out: &mut Vec<u8>) {
-        let (start, Self { code, fields, remark, id, flags, .. }) = (out.len(), self);
+        let start = out.len();
+        let Self { code, fields, remark, id, flags, .. } = self;
         out.put_u64(0);
         if self.is_binary {
             out.put_i16(*code as i16);
@@ -332,7 +338,8 @@ impl Command {
             };
             let _never_fails = serde_json::to_writer(&mut *out, &header);
         }
-        let (header_bytes, mut prefix) = (out.len() - start - 8, &mut out[start..]);
+        let header_bytes = out.len() - start - 8;
+        let mut prefix = &mut out[start..];
         prefix.put_u32((4 + header_bytes + self.body.len()) as u32);
         prefix.put_u32(u32::from(self.is_binary) << 24 | header_bytes as u32);
     }

@@ -99,8 +99,8 @@ fn check_consume(caller: &Caller, topic: &str, group: &str) -> Result<()> {
 
 /// One group that is refused does not affect the client's others.
 pub(super) async fn heartbeat(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
-    let (Heartbeat { client_id, producer_data_set, consumer_data_set }, mut result) =
-        (body(request)?, Ok(()));
+    let Heartbeat { client_id, producer_data_set, consumer_data_set } = body(request)?;
+    let mut result = Ok(());
     check_client_id(&client_id)?;
     for group in producer_data_set.into_iter().flatten().filter(|it| it.group_name != INNER_PRODUCER) {
         result = result.and(cx.add_producer(caller, &group.group_name));
@@ -130,8 +130,8 @@ async fn join(
     Group { group_name: group, subscription_data_set, .. }: Group,
     description: Description,
 ) -> Result<()> {
-    let (retry_topic, subscribed) =
-        (format!("{RETRY_PREFIX}{group}"), subscription_data_set.unwrap_or_default());
+    let retry_topic = format!("{RETRY_PREFIX}{group}");
+    let subscribed = subscription_data_set.unwrap_or_default();
     let has_retries = subscribed.iter().any(|it| it.topic == retry_topic);
     let mut checked = subscribed.iter().filter(|it| it.topic != retry_topic || subscribed.len() == 1);
     let allowed = checked.try_for_each(|it| check_consume(caller, &it.topic, &group));

@@ -84,7 +84,9 @@ impl Sent<'_> {
     pub(crate) fn to_stored(&self, body_max: usize) -> Result<Message> {
         MessageIllegal
             .unless(self.properties.len() <= SENT_PROPERTY_BYTES_MAX, "the properties exceed 31 KiB")?;
-        let (mut properties, mut group, mut first_key) = (Vec::with_capacity(8), None, None);
+        let mut properties = Vec::with_capacity(8);
+        let mut group = None;
+        let mut first_key = None;
         for (name, value) in self.properties.split(PROPERTY_END).filter_map(|it| it.split_once(NAME_END)) {
             match name {
                 _ if name.is_empty() || value.is_empty() => continue,
@@ -148,16 +150,15 @@ pub(super) fn read_limited(input: impl Read, bytes_max: usize) -> Option<Bytes> 
 /// Splits the body of a batch. Each message has its size, two unused numbers and its flag in 4 bytes each. Its body and
 /// its properties follow their lengths, of 4 and 2 bytes.
 pub(crate) fn from_batch(batch: &Sent<'_>, body_max: usize) -> Result<Vec<Message>> {
-    let (mut rest, mut messages) = (&batch.body[..], Vec::new());
+    let mut rest = &batch.body[..];
+    let mut messages = Vec::new();
     MessageIllegal
         .unless((1..=body_max).contains(&rest.len()), "the batch is empty or exceeds the size limit")?;
     while !rest.is_empty() {
         let mut next = || {
             let flag = rest.split_off(..12).and_then(|_| rest.try_get_i32().ok())?;
-            let (body, properties) = (
-                batch.body.slice_ref(take_sized(&mut rest, 4)?),
-                str::from_utf8(take_sized(&mut rest, 2)?).ok()?,
-            );
+            let body = batch.body.slice_ref(take_sized(&mut rest, 4)?);
+            let properties = str::from_utf8(take_sized(&mut rest, 2)?).ok()?;
             Some(Sent { properties, flag, body, system_flags: 0, ..*batch })
         };
         messages

@@ -59,7 +59,8 @@ pub(super) async fn query(caller: &Caller, request: &Command) -> Result<Command>
 }
 
 pub(super) async fn commit(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
-    let (_in_progress, group) = (cx.commits.read().await, request.fields.get("consumerGroup"));
+    let _in_progress = cx.commits.read().await;
+    let group = request.fields.get("consumerGroup");
     names::group(group)?;
     let (topic, reader, queue) = open(caller, request, group).await?;
     if caller

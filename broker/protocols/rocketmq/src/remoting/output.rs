@@ -44,8 +44,8 @@ impl Output {
         if self.len() == 0 {
             return socket.flush().await.map(|()| self.is_unflushed = false);
         }
-        let (mut slices, parts) =
-            ([IoSlice::new(&[]); SLICES_MAX], self.chunks.iter().map(|it| &it.0[..]).chain([&self.tail[..]]));
+        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+        let parts = self.chunks.iter().map(|it| &it.0[..]).chain([&self.tail[..]]);
         let count = slices.iter_mut().zip(parts).map(|(slice, part)| *slice = IoSlice::new(part)).count();
         let mut written = socket.write_vectored(&slices[..count]).await?;
         if written == 0 {
@@ -54,7 +54,8 @@ impl Output {
         while let Some((first, _)) = self.chunks.front_mut().filter(|_| written > 0) {
             let step = written.min(first.len());
             first.advance(step);
-            (written, self.queued) = (written - step, self.queued - step);
+            written = written - step;
+            self.queued = self.queued - step;
             self.chunks.pop_front_if(|it| it.0.is_empty());
         }
         self.tail.drain(..written);

@@ -40,9 +40,8 @@ fn filter_of(fields: &Fields, flags: i32, consumer: Option<&Consumer>) -> Result
 }
 
 fn fetch_of(fields: &Fields, consumer: Option<&Consumer>) -> Result<Fetch> {
-    let (flags, limit) = (fields.required::<i32>("sysFlag")?, |name| {
-        fields.optional::<i64>(name).map(|it| it.filter(|it| *it > 0))
-    });
+    let flags = fields.required::<i32>("sysFlag")?;
+    let limit = |name| fields.optional::<i64>(name).map(|it| it.filter(|it| *it > 0));
     Ok(Fetch {
         from: fields.required::<i64>("queueOffset")?.max(0) as u64,
         messages_max: limit("maxMsgNums")?.unwrap_or(1).min(BATCH_MAX as i64) as u32,
@@ -86,10 +85,13 @@ pub(super) async fn pull(
     request: &Command,
     charge: &mut Option<Permit>,
 ) -> Result<Command> {
-    let (fields, group) = (&request.fields, request.fields.get("consumerGroup"));
-    let (topic, queue, consumer) =
-        (caller.topic(fields.get("topic"))?, fields.required("queueId")?, caller.consumer(group));
-    let (fetch, reader) = (fetch_of(fields, consumer.as_deref())?, topic.reader(group, true).await?);
+    let fields = &request.fields;
+    let group = request.fields.get("consumerGroup");
+    let topic = caller.topic(fields.get("topic"))?;
+    let queue = fields.required("queueId")?;
+    let consumer = caller.consumer(group);
+    let fetch = fetch_of(fields, consumer.as_deref())?;
+    let reader = topic.reader(group, true).await?;
     if let Some(reason) = consumer.as_ref().and_then(|it| it.refusal) {
         return Err(ResponseCode::NoPermission.with(reason));
     }
@@ -136,11 +138,13 @@ pub(super) async fn pull(
     let bytes = deliveries.iter().map(|it| it.message.payload.len() + USUAL_HEAD_BYTES).sum::<usize>();
     *charge = cx.closed.run_until_cancelled(cx.budget.take(bytes as u64)).await;
     cx.peer.deps.metrics.count(Counter::Sent, deliveries.len());
-    let (mut body, name) = (Vec::with_capacity(bytes), topic.resource.name.as_str());
-    let (is_retry, cluster) =
-        (name.strip_prefix(RETRY_PREFIX) == Some(group), &cx.peer.deps.core.config().cluster);
+    let mut body = Vec::with_capacity(bytes);
+    let name = topic.resource.name.as_str();
+    let is_retry = name.strip_prefix(RETRY_PREFIX) == Some(group);
+    let cluster = &cx.peer.deps.core.config().cluster;
     for delivery @ Delivery { index, publish_ms: stored_ms, .. } in deliveries {
-        let (offset, length) = (Locator { is_retry, queue, index }.to_offset(), body.len());
+        let offset = Locator { is_retry, queue, index }.to_offset();
+        let length = body.len();
         record::put(
             &mut body,
             &identified(delivery),
@@ -153,6 +157,7 @@ pub(super) async fn pull(
             break;
         }
     }
-    (response.code, response.body) = (code as i32, body.into());
+    response.code = code as i32;
+    response.body = body.into();
     Ok(response.with("nextBeginOffset", next).with("suggestWhichBrokerId", 0))
 }

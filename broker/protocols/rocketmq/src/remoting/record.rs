@@ -42,7 +42,8 @@ impl Locator {
     }
 
     pub(super) fn of_offset(offset: u64) -> Self {
-        let (upper, index) = (offset >> Self::INDEX_BITS, offset % (1 << Self::INDEX_BITS));
+        let upper = offset >> Self::INDEX_BITS;
+        let index = offset % (1 << Self::INDEX_BITS);
         Self {
             is_retry: upper >> Self::QUEUE_BITS != 0,
             queue: upper as u32 % (1 << Self::QUEUE_BITS),
@@ -101,15 +102,16 @@ pub(super) fn put(out: &mut Vec<u8>, message: &Message, place: &Place<'_>) {
     let unpacked = property(message, ENCODING)
         .and_then(|_| read_limited(flate2::bufread::GzDecoder::new(&message.payload[..]), BODY_BYTES_MAX));
     let unpacked = unpacked.filter(|it| it.len() <= BODY_BYTES_MAX);
-    let (body, kind) = (unpacked.as_ref().unwrap_or(&message.payload), property(message, TYPE));
+    let body = unpacked.as_ref().unwrap_or(&message.payload);
+    let kind = property(message, TYPE);
     let born = property(message, BORN_ADDRESS).and_then(|it| it.parse().ok()).unwrap_or(place.host);
     let flags = [
         (!place.is_half && kind == Some("TRANSACTION"), COMMITTED),
         (born.is_ipv6(), BORN_HOST_V6),
         (place.host.is_ipv6(), STORE_HOST_V6),
     ];
-    let (start, checksum) =
-        (out.len(), crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, body) as u32);
+    let start = out.len();
+    let checksum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, body) as u32;
     [0, MAGIC, checksum & i32::MAX as u32, place.queue, number(message, FLAG) as u32]
         .into_iter()
         .for_each(|it| out.put_u32(it));
@@ -155,7 +157,9 @@ fn sent_name(stored: &str, is_packed: bool) -> Option<&str> {
 
 /// A later property replaces an earlier one of the same name.
 fn put_properties(out: &mut Vec<u8>, message: &Message, place: &Place<'_>, is_packed: bool) {
-    let (start, mut omitted, kind) = (out.len(), 0, property(message, TYPE));
+    let start = out.len();
+    let mut omitted = 0;
+    let kind = property(message, TYPE);
     let mut put = |out: &mut Vec<u8>, name: &str, value: &str, reserve: usize| {
         let fits = out.len() - start + name.len() + value.len() + reserve <= PROPERTY_BYTES_MAX;
         if fits
@@ -170,8 +174,8 @@ fn put_properties(out: &mut Vec<u8>, message: &Message, place: &Place<'_>, is_pa
         }
     };
     out.put_u16(0);
-    let (is_remoting, is_transactional) =
-        (property(message, BORN_ADDRESS).is_some(), kind == Some("TRANSACTION"));
+    let is_remoting = property(message, BORN_ADDRESS).is_some();
+    let is_transactional = kind == Some("TRANSACTION");
     let due = message.deliver_at_ms.filter(|_| !is_remoting).map(|ms| ms.to_string());
     let appended = property(message, TIMER_DUE).map(|_| place.stored_ms.to_string());
     let key_name = if kind == Some("FIFO") { MESSAGE_GROUP } else { "KEYS" };
@@ -225,7 +229,8 @@ mod tests {
             properties: properties.map(|(name, it)| (name.to_owned(), it)).into(),
             ..Message::default()
         };
-        let (host, mut out) = (([127, 0, 0, 1], 1).into(), Vec::new());
+        let host = ([127, 0, 0, 1], 1).into();
+        let mut out = Vec::new();
         let place = Place {
             cluster: "c",
             host,

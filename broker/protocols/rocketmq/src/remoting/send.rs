@@ -112,7 +112,8 @@ struct Stored {
 }
 
 fn read_messages(cx: &Context, request: &Command, names: &Names) -> Result<Vec<Message>> {
-    let (fields, body_max) = (&request.fields, cx.peer.deps.core.config().max_message().min(BODY_BYTES_MAX));
+    let fields = &request.fields;
+    let body_max = cx.peer.deps.core.config().max_message().min(BODY_BYTES_MAX);
     let sent = Sent {
         properties: fields.get(names.properties),
         flag: fields.required(names.flag)?,
@@ -181,7 +182,8 @@ async fn send_to(
     names: &Names,
     mut topic: Arc<OpenTopic>,
 ) -> Result<Command> {
-    let (fields, mut messages) = (&request.fields, read_messages(cx, request, names)?);
+    let fields = &request.fields;
+    let mut messages = read_messages(cx, request, names)?;
     let assumed = fields.optional(names.default_queues)?.unwrap_or(DEFAULT_QUEUES);
     if let Some(group) = fields.get(names.topic).strip_prefix(RETRY_PREFIX) {
         ResponseCode::MessageIllegal.unless(messages.len() == 1, "a retry topic takes no batches")?;
@@ -200,7 +202,8 @@ async fn send_to(
             Box::pin(replies::expect(cx, caller, &mut messages[0])).await?;
         }
     }
-    let (queue, count) = (queue_of(&topic, fields.required(names.queue)?, assumed).await?, messages.len());
+    let queue = queue_of(&topic, fields.required(names.queue)?, assumed).await?;
+    let count = messages.len();
     let mut response =
         Command::success().with("queueId", queue).with("MSG_REGION", REGION).with("TRACE_ON", true);
     // A batch may have an id of its own.

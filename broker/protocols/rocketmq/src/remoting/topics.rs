@@ -122,8 +122,8 @@ async fn store(
     mut properties: Properties,
 ) -> Result<()> {
     properties.insert(APPEND_WHEN_DUE.to_owned(), "true".to_owned());
-    let (metadata, mut record) =
-        (PartitionedTopicMetadata::new(queues, None, properties), TopicRecord::default());
+    let metadata = PartitionedTopicMetadata::new(queues, None, properties);
+    let mut record = TopicRecord::default();
     record.policies.retention = Some(RETENTION);
     let record = Some(&record).filter(|_| needs_retention(caller, topic));
     match admin.namespaces().create_partitioned_record(&topic.name, &metadata, record).await {
@@ -162,8 +162,10 @@ pub(super) async fn ensure_for_group(
 }
 
 pub(super) async fn create(caller: &Caller, request: &Command) -> Result<Command> {
-    let (fields, invalid) = (&request.fields, |text: &str| ResponseCode::InvalidParameter.with(text));
-    let (topic, queues) = (caller.topic(fields.get("topic"))?, fields.required::<u32>("writeQueueNums")?);
+    let fields = &request.fields;
+    let invalid = |text: &str| ResponseCode::InvalidParameter.with(text);
+    let topic = caller.topic(fields.get("topic"))?;
+    let queues = fields.required::<u32>("writeQueueNums")?;
     let namespace = Resource::Namespace(topic.name.namespace().clone());
     let admin =
         caller.client.session.admin(Permission::Namespace(NamespaceOperation::CreateTopic), &namespace)?;
@@ -187,7 +189,8 @@ pub(super) async fn create(caller: &Caller, request: &Command) -> Result<Command
     properties.retain(|_, kind| kind != "MIXED");
     TopicSettings::parse(properties.clone())?;
     store(caller, &admin, &topic, queues, properties.clone()).await?;
-    let (count, stored) = (queue_count(&topic).await?, topic.handle.properties()?);
+    let count = queue_count(&topic).await?;
+    let stored = topic.handle.properties()?;
     if count != Some(queues) || properties.iter().any(|(name, value)| stored.get(name) != Some(value)) {
         return Err(invalid(
             "the topic exists with another queue count or message type. Change it through the REST API",

@@ -35,7 +35,8 @@ pub(super) async fn begin(
         .unless(message.deliver_at_ms.is_none(), "a transactional message cannot be delayed")?;
     cx.add_producer(caller, group)?;
     // A commit goes to the queue that the low half of the id selects.
-    let (count, random) = (topic.publisher().await?.partitions()?, Rng::from_system().next_u64());
+    let count = topic.publisher().await?.partitions()?;
+    let random = Rng::from_system().next_u64();
     let id = (random >> 33 << 32) | u64::from(random as u32 % (u32::MAX / count) * count + queue);
     let own_delay =
         property(&message, "CHECK_IMMUNITY_TIME_IN_SECONDS").and_then(|it| it.parse::<u32>().ok());
@@ -53,9 +54,10 @@ pub(super) async fn begin(
 }
 
 pub(super) async fn end(caller: &Caller, request: &Command) -> Result<Command> {
-    let (fields, client) = (&request.fields, &caller.client);
-    let (id, decision) =
-        (fields.required::<i64>("commitLogOffset")? as u64, fields.required::<i32>("commitOrRollback")?);
+    let fields = &request.fields;
+    let client = &caller.client;
+    let id = fields.required::<i64>("commitLogOffset")? as u64;
+    let decision = fields.required::<i32>("commitOrRollback")?;
     // The producer does not know the outcome yet, so the checks continue.
     if ![COMMITTED, ROLLED_BACK].contains(&decision) {
         return Ok(Command::default());
@@ -90,7 +92,8 @@ pub(super) async fn end(caller: &Caller, request: &Command) -> Result<Command> {
 
 /// The request with which the broker asks a producer for its decision.
 pub(super) fn check_request(cx: &Context, Check { id, topic, mut message, group, queue }: Check) -> Command {
-    let (core, mut body) = (&cx.peer.deps.core, Vec::new());
+    let core = &cx.peer.deps.core;
+    let mut body = Vec::new();
     let added =
         [(REAL_TOPIC, &topic.name), (REAL_QUEUE, &queue.to_string()), (&stored_name("PGROUP"), &group)];
     added.into_iter().for_each(|(name, value)| set_property(&mut message, name, value));
@@ -105,8 +108,8 @@ pub(super) fn check_request(cx: &Context, Check { id, topic, mut message, group,
         is_half: true,
     };
     record::put(&mut body, &message, &place);
-    let (mut request, message_id) =
-        (Command::one_way(CHECK_TRANSACTION), property(&message, ID).unwrap_or_default());
+    let mut request = Command::one_way(CHECK_TRANSACTION);
+    let message_id = property(&message, ID).unwrap_or_default();
     request.body = body.into();
     request
         .with("topic", &topic.name)

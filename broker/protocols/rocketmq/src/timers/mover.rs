@@ -40,8 +40,9 @@ impl Mover<'_> {
             SubscribeOptions { name: subscription(), durable: true, fifo: false, start: Start::Earliest };
         let mut receiver = timers.receiver(self.client, options, LEASE).await?;
         receiver.set_ceiling(IN_FLIGHT_MAX);
-        let (mut publishers, mut opened_at, mut storing) =
-            (HashMap::new(), Instant::now(), FuturesUnordered::new());
+        let mut publishers = HashMap::new();
+        let mut opened_at = Instant::now();
+        let mut storing = FuturesUnordered::new();
         loop {
             tokio::select! {
                 biased;

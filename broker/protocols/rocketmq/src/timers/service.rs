@@ -58,14 +58,16 @@ pub(crate) struct Timers {
 
 impl Timers {
     pub(crate) fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Arc<Self> {
-        let (client, (movers, log)) = (leases.client("broker", "rocketmq"), Default::default());
+        let client = leases.client("broker", "rocketmq");
+        let (movers, log) = Default::default();
         let this = Arc::new(Self { core: core.clone(), leases: leases.clone(), client, movers, log });
         core.rpc().serve_in_tasks(&this, |this, _, Wake(namespace), mut stream| async move {
             this.keep_running(namespace);
             stream.sender.send(());
             stream.ended().await;
         });
-        let (follower, stop) = (this.clone(), core.tasks().token());
+        let follower = this.clone();
+        let stop = core.tasks().token();
         core.tasks().spawn("RocketMQ timer owners", OnFailure::Log, async move {
             stop.run_until_cancelled(follower.follow_owners()).await;
         });
@@ -82,7 +84,8 @@ impl Timers {
     }
 
     async fn create(&self, namespace: &NamespaceName) -> Result<(), LeaseError> {
-        let (topic, name) = (self.topic(namespace), timer_topic(namespace));
+        let topic = self.topic(namespace);
+        let name = timer_topic(namespace);
         topic.create().await?;
         topic.create_subscription(&subscription(), Start::Earliest).await?;
         let update = self.core.catalog().update_topic_record(&name, |record| {
@@ -144,7 +147,8 @@ impl Timers {
 
     /// Repeats its request until an owner confirms it, or the topic is gone.
     async fn wake(&self, namespace: &NamespaceName) {
-        let (session, key) = (Session::internal(&self.core, namespace), Key::Topic(timer_topic(namespace)));
+        let session = Session::internal(&self.core, namespace);
+        let key = Key::Topic(timer_topic(namespace));
         let attempt = || async {
             let ask = async { session.stream(&key, Wake(namespace.clone())).await.ok()?.receive().await };
             timeout(WAKE_TIMEOUT, ask).await.ok().flatten().ok_or(())
@@ -169,7 +173,8 @@ impl Timers {
 
     fn keep_running(self: &Arc<Self>, namespace: NamespaceName) {
         if self.movers.lock().insert(namespace.clone(), Instant::now()).is_none() {
-            let (this, stop) = (self.clone(), self.core.tasks().token());
+            let this = self.clone();
+            let stop = self.core.tasks().token();
             self.core.tasks().spawn("RocketMQ timers", OnFailure::Log, async move {
                 stop.run_until_cancelled(Box::pin(this.run(&namespace))).await;
             });
@@ -177,7 +182,8 @@ impl Timers {
     }
 
     async fn run(&self, namespace: &NamespaceName) {
-        let (session, topic) = (Session::internal(&self.core, namespace), self.topic(namespace));
+        let session = Session::internal(&self.core, namespace);
+        let topic = self.topic(namespace);
         let warn = |error: &LeaseError, text: &str| {
             if let Some(suppressed) = self.log.admit(self.core.clock().mono()) {
                 tracing::warn!(%namespace, %error, suppressed, "RocketMQ timers: {text}");
@@ -202,7 +208,8 @@ impl Timers {
 
     /// Completes when the topic is empty or has another mover, and removes this one from the list.
     async fn until_finished(&self, namespace: &NamespaceName, session: &Session, topic: &Topic) {
-        let (key, mut counted_at) = (Key::Topic(timer_topic(namespace)), Instant::now());
+        let key = Key::Topic(timer_topic(namespace));
+        let mut counted_at = Instant::now();
         loop {
             sleep(CHECK_INTERVAL).await;
             let Some(woken_at) = self.movers.lock().get(namespace).copied() else { return };

@@ -101,7 +101,8 @@ impl Gateway {
 
     async fn attach_once(&self, topic: &TopicName, role: &Role) -> Result<Attachment, Failure> {
         let channel = self.session.stream(&Key::Topic(topic.clone()), self.opening(topic, role)).await;
-        let (mut channel, mut is_at_end) = (channel.map_err(|it| Failure::of_route(topic, it))?, false);
+        let mut channel = channel.map_err(|it| Failure::of_route(topic, it))?;
+        let mut is_at_end = false;
         loop {
             match channel.receive().await.ok_or_else(|| Failure::unreachable("it did not answer"))?.0 {
                 Frame::Attached { start, .. } => return Ok(Attachment { channel, start, is_at_end }),

@@ -135,8 +135,8 @@ async fn consume(
     options: ConsumerOptions,
     channel: &mut Channel,
 ) -> Result<(), TopicError> {
-    let (spec, create) =
-        (consumer_spec(sink, options)?, SubscribeOptions { create_topic: true, schema: None });
+    let spec = consumer_spec(sink, options)?;
+    let create = SubscribeOptions { create_topic: true, schema: None };
     let needs_start = !spec.durable;
     let consumer = session.subscribe(&sink.topic, spec, &create).await?;
     let served = async {
@@ -147,7 +147,8 @@ async fn consume(
         }
         Ok(())
     };
-    let (result, (reply, closed)) = (served.await, Reply::channel());
+    let result = served.await;
+    let (reply, closed) = Reply::channel();
     consumer.close(Some(reply));
     closed.await.and(result)
 }
@@ -200,8 +201,8 @@ impl ChannelSink {
 
     /// Prepares the final answer to a send that is not stored. Later sends are not affected.
     fn refusal(&self, status: StatusCode, reason: &str) -> Rejection {
-        let (outbox, answer) =
-            (self.outbox.clone(), Frame::Sent(Err(Failure::new(status, reason.to_owned()))));
+        let outbox = self.outbox.clone();
+        let answer = Frame::Sent(Err(Failure::new(status, reason.to_owned())));
         Rejection { closes_producer: false, respond: Box::new(move || outbox.send(answer.into())) }
     }
 }

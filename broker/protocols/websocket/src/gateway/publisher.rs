@@ -120,7 +120,8 @@ impl Publisher {
     }
 
     async fn attach(gateway: Gateway, topic: TopicName, options: PublisherOptions) -> Result<Self, Failure> {
-        let (metadata_changes, stop) = (gateway.namespaces.changes(), CancellationToken::new());
+        let metadata_changes = gateway.namespaces.changes();
+        let stop = CancellationToken::new();
         let name = options.name.unwrap_or_else(|| format!("http-{:x}", gateway.id));
         let role = Role::Producer { name: name.clone(), schema: options.schema.map(Schema::of) };
         // A named producer returns to its partition, where deduplication knows its ids.
@@ -171,7 +172,8 @@ impl Publisher {
     }
 
     fn start_sender(&mut self, index: u32, sender: Sender) {
-        let ((queue, messages), stop) = (mpsc::channel(PENDING_MAX), self.stop.0.clone());
+        let (queue, messages) = mpsc::channel(PENDING_MAX);
+        let stop = self.stop.0.clone();
         self.gateway.spawn(async move {
             stop.run_until_cancelled(sender.run(messages)).await;
         });
@@ -232,10 +234,13 @@ impl Publisher {
         until: Option<Instant>,
     ) -> Vec<Result<MessageId, Failure>> {
         let is_limited = self.gateway.session.has_publish_rate(&self.topic);
-        let (total, mut rest) = (messages.len(), messages.into_iter());
-        let (mut results, mut count) = (Vec::with_capacity(total), if is_limited { 1 } else { total });
+        let total = messages.len();
+        let mut rest = messages.into_iter();
+        let mut results = Vec::with_capacity(total);
+        let mut count = if is_limited { 1 } else { total };
         loop {
-            let (began, mut has_failed) = (Instant::now(), false);
+            let began = Instant::now();
+            let mut has_failed = false;
             let round: Vec<_> = rest.by_ref().take(count).map(|message| self.send(message)).collect();
             for sent in round {
                 let result = sent.await;

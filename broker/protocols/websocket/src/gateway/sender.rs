@@ -75,8 +75,9 @@ impl Sender {
         options: Arc<SenderOptions>,
         running: watch::Receiver<()>,
     ) -> Self {
-        let (key, batching, answered) =
-            (Key::Topic(topic.clone()), options.batching, Arc::<Notify>::default());
+        let key = Key::Topic(topic.clone());
+        let batching = options.batching;
+        let answered = Arc::<Notify>::default();
         let producer = Producer {
             opening: gateway.opening(&topic, &options.role),
             attached: Err(Failure::not_ready_in_time(&topic)),
@@ -130,8 +131,9 @@ impl Sender {
             Some(_) => bytes_max,
             None => metadata.encoded_len() + payload.len() + MEMBER_OVERHEAD,
         };
-        let (until, mut bytes, mut batch) =
-            (Instant::now() + batching.delay, size(&first.message), vec![first]);
+        let until = Instant::now() + batching.delay;
+        let mut bytes = size(&first.message);
+        let mut batch = vec![first];
         while batch.len() < batching.messages_max
             && bytes < bytes_max
             && let Ok(Some(next)) = timeout_at(until, queue.recv()).await
@@ -189,7 +191,8 @@ impl Producer {
     }
 
     fn answer(&self, entry: Vec<Outgoing>, result: &Result<EntryId, Failure>) {
-        let (partition, size) = (self.topic.partition_index(), entry.len() as u32);
+        let partition = self.topic.partition_index();
+        let size = entry.len() as u32;
         for (outgoing, index) in entry.into_iter().zip(0..) {
             let batch = (size > 1).then_some((index, size));
             drop(outgoing.reply.send(result.clone().map(|entry| MessageId { partition, entry, batch })));
@@ -224,8 +227,8 @@ impl Client for Producer {
             Frame::Attached { schema_version, last_sequence_id, .. } => {
                 let stored = last_sequence_id.filter(|_| self.options.first_sequence_id.is_none());
                 let lowest = stored.and_then(|last| u64::try_from(last).ok()).map_or(0, |last| last + 1);
-                (self.attached, self.next_sequence_id) =
-                    (Ok(schema_version), self.next_sequence_id.max(lowest));
+                self.attached = Ok(schema_version);
+                self.next_sequence_id = self.next_sequence_id.max(lowest);
                 self.first.take().map(|(reply, _)| reply.send(Ok(schema_version)));
                 entries.resend(self, |_| true);
             }
@@ -270,9 +273,11 @@ fn encode(
     entry: &[Outgoing],
 ) -> Result<WithBody<Frame>, Failure> {
     let first = &entry[0].message;
-    let (mut metadata, mut payload) = (first.metadata.clone(), first.payload.clone());
+    let mut metadata = first.metadata.clone();
+    let mut payload = first.payload.clone();
     if let [_, .., last] = entry {
-        (metadata.properties, metadata.event_time) = (Vec::new(), None);
+        metadata.properties = Vec::new();
+        metadata.event_time = None;
         metadata.num_messages_in_batch = Some(entry.len() as i32);
         metadata.highest_sequence_id = Some(last.message.metadata.sequence_id);
         payload = encode_batch(entry);

@@ -56,7 +56,8 @@ impl Follower {
         let attachment = self.gateway.attach(&self.topic, &role, limit, waits_for_holder).await?;
         // A non-durable subscription ends with its channel, so remember its position for the next one.
         self.options.start = attachment.start.map_or(self.options.start, Start::At);
-        (self.attachment, self.is_announced) = (Some(attachment), false);
+        self.attachment = Some(attachment);
+        self.is_announced = false;
         Ok(())
     }
 
@@ -174,7 +175,9 @@ impl Subscriber {
     }
 
     fn add(&mut self, mut follower: Follower) {
-        let (index, topic, outbox) = (self.partitions.len(), follower.topic.clone(), Outbox::new(drop));
+        let index = self.partitions.len();
+        let topic = follower.topic.clone();
+        let outbox = Outbox::new(drop);
         outbox.close();
         self.partitions.push(Partition { topic, outbox, epoch: 0, used_permits: 0, is_at_end: false });
         // Grant the permits before the client learns of its success, or a non-persistent topic would drop
@@ -191,8 +194,10 @@ impl Subscriber {
     fn attached(&mut self, index: usize, outbox: Outbox, is_at_end: bool) {
         outbox.send(Frame::Flow(self.permits).into());
         let partition = &mut self.partitions[index];
-        (partition.outbox, partition.is_at_end) = (outbox, is_at_end);
-        (partition.epoch, partition.used_permits) = (0, 0);
+        partition.outbox = outbox;
+        partition.is_at_end = is_at_end;
+        partition.epoch = 0;
+        partition.used_permits = 0;
     }
 
     fn add_new_partitions(&mut self) -> Result<(), Failure> {

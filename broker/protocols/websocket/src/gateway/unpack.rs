@@ -49,7 +49,8 @@ impl MessageId {
         let bytes = STANDARD.decode(text).ok().filter(|bytes| !bytes.is_empty())?;
         let data = MessageIdData::decode(&bytes[..]).ok()?;
         let batch = u32::try_from(data.batch_index()).ok().map(|index| (index, data.batch_size() as u32));
-        let (partition, entry) = (data.partition().try_into().ok(), EntryId(data.ledger_id, data.entry_id));
+        let partition = data.partition().try_into().ok();
+        let entry = EntryId(data.ledger_id, data.entry_id);
         batch.is_none_or(|(index, size)| index < size && size <= BATCH_MAX).then_some(Self {
             partition,
             entry,
@@ -123,7 +124,8 @@ impl Entry {
         if self.is_encrypted() {
             return Ok(Messages { entry: Some(self), batch: None });
         }
-        let (codec, size) = (self.metadata.compression.take(), self.metadata.uncompressed_size() as usize);
+        let codec = self.metadata.compression.take();
+        let size = self.metadata.uncompressed_size() as usize;
         if let Some(codec) = codec.filter(|codec| *codec != CompressionType::None as i32) {
             self.payload = decompress(codec, size, &self.payload).map_err(|error| error.to_string())?.into();
         }
@@ -174,7 +176,8 @@ impl Iterator for Messages {
             ..Default::default()
         };
         let id = MessageId { partition: *partition, entry: head.id, batch: Some((index, *size)) };
-        let (chunks, redelivery_count) = (Vec::new(), head.redelivery_count);
+        let chunks = Vec::new();
+        let redelivery_count = head.redelivery_count;
         Some(Received { id, chunks, redelivery_count, metadata, payload: member.payload })
     }
 }
@@ -193,7 +196,8 @@ impl Chunks {
     /// Returns the entry if it is no chunk, and the whole message if it is the last one. A chunk that continues
     /// no message is skipped and stays unacknowledged.
     pub fn join(&mut self, mut entry: Entry) -> Result<Option<Entry>, String> {
-        let (total, index) = (entry.metadata.num_chunks_from_msg(), entry.metadata.chunk_id() as usize);
+        let total = entry.metadata.num_chunks_from_msg();
+        let index = entry.metadata.chunk_id() as usize;
         if total <= 1 {
             return Ok(Some(entry));
         }
@@ -241,10 +245,12 @@ mod tests {
 
     #[test]
     fn interleaved_and_repeated_chunks_are_joined() {
-        let (mut chunks, mut joined) = (Chunks::default(), Vec::new());
+        let mut chunks = Chunks::default();
+        let mut joined = Vec::new();
         let arrivals = [("x", 2), ("a", 0), ("b", 0), ("a", 1), ("a", 1), ("b", 1), ("a", 2), ("b", 2)];
         for ((uuid, index), id) in arrivals.into_iter().zip(0..) {
-            let (uuid, chunk_id) = (Some(uuid.to_owned()), Some(index));
+            let uuid = Some(uuid.to_owned());
+            let chunk_id = Some(index);
             let metadata =
                 MessageMetadata { uuid, chunk_id, num_chunks_from_msg: Some(3), ..Default::default() };
             let whole = chunks.join(entry(id, metadata, &[id as u8])).unwrap();

@@ -146,7 +146,8 @@ impl CursorLog {
         key: AttachmentKey,
         value: Bytes,
     ) -> impl Future<Output = Result<(), WriteError>> + Send + use<> {
-        let (size, (done, answer)) = (value.len(), oneshot::channel());
+        let size = value.len();
+        let (done, answer) = oneshot::channel();
         let queued = if size > ATTACHMENT_MAX {
             Err(WriteError::TooLarge { size })
         } else {

@@ -187,7 +187,8 @@ async fn replay_ledger(
     let Some(last) = ledger.last else { return Ok(()) };
     let view = ledger.view();
     let mut next = EntryId(0);
-    let (mut failures, mut joiner) = (0, Joiner::default());
+    let mut failures = 0;
+    let mut joiner = Joiner::default();
     while next <= last {
         let read = ledgers.read(&view, next, last, READ_BYTES_MAX, ReadClass::CatchUp).await;
         match read {

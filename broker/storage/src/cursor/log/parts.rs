@@ -52,7 +52,8 @@ impl Joiner {
         let Some(mut part) = payload.strip_prefix(&[VERSION]).map(Reader) else {
             return if joined.is_empty() { Ok(Some(payload)) } else { missing };
         };
-        let (size, offset) = (part.varint()?, part.varint()?);
+        let size = part.varint()?;
+        let offset = part.varint()?;
         if offset != joined.len() as u64 || offset + part.0.len() as u64 > size {
             return missing;
         }

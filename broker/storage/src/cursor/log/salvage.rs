@@ -95,7 +95,8 @@ pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cur
     for ledger in ledgers {
         let Some(last) = ledger.last else { continue };
         let view = ledger.view();
-        let (mut next, mut joiner) = (EntryId(0), Joiner::default());
+        let mut next = EntryId(0);
+        let mut joiner = Joiner::default();
         while next <= last {
             match deps.ledgers.read(&view, next, last, READ_BYTES_MAX, ReadClass::CatchUp).await {
                 Ok(entries) => {
@@ -113,7 +114,8 @@ pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cur
                         "cursor log entries are permanently lost; its subscriptions restart at the \
                          earliest message"
                     );
-                    (next, joiner) = (ids.last.next(), Joiner::default());
+                    next = ids.last.next();
+                    joiner = Joiner::default();
                 }
                 Err(ReadError::NoSuchEntry(first)) => {
                     tracing::warn!(
@@ -165,7 +167,8 @@ pub(super) async fn add_lost_cursors(
 
 async fn topics_of(deps: &Deps, bundle: &Bundle) -> Result<Vec<TopicId>, MetaError> {
     let range = deps.keys.topics_of_bundle(bundle);
-    let (mut after, mut found) = (range.after.clone(), Vec::new());
+    let mut after = range.after.clone();
+    let mut found = Vec::new();
     loop {
         let page = deps.metadata.list(&range.prefix, Some(&after), PAGE).await?;
         let inside = page.iter().take_while(|record| range.contains(record));

@@ -52,7 +52,8 @@ pub(super) struct ChainStore {
 
 impl ChainStore {
     pub(super) fn new(deps: Deps, bundle: &Bundle, chain: Chain, revision: Option<Revision>) -> Self {
-        let (stop, key) = (deps.tasks.token(), deps.keys.cursor_log(bundle));
+        let stop = deps.tasks.token();
+        let key = deps.keys.cursor_log(bundle);
         Self { deps, stop, bundle: bundle.to_string(), key, chain, revision, obsolete: 0 }
     }
 
@@ -113,8 +114,9 @@ impl ChainStore {
                     deps.tombstones_left.notify_one();
                     continue;
                 }
+                let tombstone = deps.keys.tombstone(ledger.id);
                 // Also delete the ledger's metadata record, which remains if it closed under-replicated.
-                let (tombstone, record) = (deps.keys.tombstone(ledger.id), deps.keys.ledger(ledger.id));
+                let record = deps.keys.ledger(ledger.id);
                 let ops = vec![Op::delete(tombstone), Op::delete(record)];
                 if let Err(error) = deps.metadata.txn(Txn { compares: Vec::new(), ops }).await {
                     tracing::debug!(

@@ -141,7 +141,8 @@ impl World {
 
     fn over(bookies: usize, ledger_bytes_max: u64) -> Self {
         let bookies = MemoryBookies::new(bookies);
-        let (inner, plan) = (MemoryStore::new(SystemClock::shared()), Mutex::default());
+        let inner = MemoryStore::new(SystemClock::shared());
+        let plan = Mutex::default();
         let store = Arc::new(Faulty { inner, plan, crashed: Notify::new(), bookies: bookies.clone() });
         let config = Config { ledger_bytes_max, ..Config::default() };
         Self { bookies, store, config, runs: Default::default(), older: Default::default() }
@@ -150,7 +151,8 @@ impl World {
     /// The dependencies of a new process, with its own ledger client and tasks.
     fn deps(&self) -> Deps {
         self.runs.set(self.runs.get() + 1);
-        let (keys, tasks) = (Keys::new("test"), TaskGroup::new());
+        let keys = Keys::new("test");
+        let tasks = TaskGroup::new();
         let rpc: Arc<dyn BookieRpc> = Arc::new(self.bookies.clone());
         let ledgers = LedgerClient::new(LedgerClientDeps {
             rpc: match self.older.get() {
@@ -360,9 +362,11 @@ async fn group_commit_batches_queued_requests() {
     let (log, _) = world.open().await;
     let id = log.create(TopicId(1), name("a"), image()).await.unwrap();
     let before = world.bookies.adds();
-    let (count, all) = (Arc::new(Mutex::new(0)), Arc::new(Notify::new()));
+    let count = Arc::new(Mutex::new(0));
+    let all = Arc::new(Notify::new());
     for e in 0..1000 {
-        let (count, all) = (count.clone(), all.clone());
+        let count = count.clone();
+        let all = all.clone();
         let done = move |result: Result<(), WriteError>| {
             result.unwrap();
             *count.lock() += 1;
@@ -503,7 +507,9 @@ async fn trimmed_below_the_stored_cursor() -> bool {
     let world = World::new(1 << 20);
     let (log, tasks) = world.open().await;
     let id = log.create(TopicId(1), name("a"), image()).await.unwrap();
-    let (mut state, mut floors, entries) = (AckState::new(image().acked), DurableFloor::default(), One(100));
+    let mut state = AckState::new(image().acked);
+    let mut floors = DurableFloor::default();
+    let entries = One(100);
     floors.add(id, state.floor());
     state.ack_cumulative(at(1, 9), None, &entries);
     floors.moved(id, state.floor());

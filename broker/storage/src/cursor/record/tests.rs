@@ -175,7 +175,8 @@ fn huge_cursors_are_split_and_replayed_completely() {
         expected.apply(&Record::Create(Box::new(whole.clone()))).unwrap();
         assert!(replay.finish() == expected);
     }
-    let (holes, batches) = (acked.holes.clone(), acked.batches.clone().into_iter().collect());
+    let holes = acked.holes.clone();
+    let batches = acked.batches.clone().into_iter().collect();
     let delta = Delta { floor: at(1, 0), holes, batches, ack_properties: Some(vec![("x".into(), 1)]) };
     let mut cursors = Cursors::default();
     let start = Acked::below(at(0, 0));
@@ -244,7 +245,9 @@ proptest! {
 #[test]
 fn attachments_survive_snapshots_and_splits_and_go_with_their_owners() {
     use crate::cursor::log_state::{Cursors, Replay};
-    let (topic, id, value) = (TopicId(7), CursorId(2), Bytes::from_static(b"v"));
+    let topic = TopicId(7);
+    let id = CursorId(2);
+    let value = Bytes::from_static(b"v");
     let counts = Record::Attach(topic, AttachmentKey::RedeliveryCounts(id), value.clone());
     assert_eq!(decode(&[1, 10, 5, 7, 2, 2, 1, b'v']).unwrap(), std::slice::from_ref(&counts));
     let acked = Acked::below(Position::new(LedgerId(1), EntryId(0)));
@@ -288,8 +291,8 @@ fn the_keys_of_work_queues_are_stable() {
         (AttachmentKey::SetAside, &[1, 10, 4, 7, 9, 1, b'v']),
         (AttachmentKey::EphemeralHold, &[1, 10, 4, 7, 10, 1, b'v']),
     ] {
-        let (record, mut packer) =
-            (Record::Attach(TopicId(7), key, Bytes::from_static(b"v")), Packer::default());
+        let record = Record::Attach(TopicId(7), key, Bytes::from_static(b"v"));
+        let mut packer = Packer::default();
         packer.push(&record);
         assert_eq!((&packer.finish()[0][..], decode(bytes).unwrap()), (bytes, vec![record]));
     }

@@ -119,8 +119,10 @@ fn parse_segments(stored: Vec<StoredSegment>) -> Result<Vec<Segment>, RecordErro
         let mut segment =
             Segment::new(ledger, MessageIndex(it.first_index), it.first_publish_ms, it.closed_ms)
                 .ok_or(RecordError::Inconsistent("the topic record lists a closed ledger without entries"))?;
-        (segment.offload, segment.before) = (parse_offload(it.offload)?, it.before.unwrap_or(totals));
-        (totals, segment.restored_id) = (segment.after(), it.restored_id.map(LedgerId));
+        segment.offload = parse_offload(it.offload)?;
+        segment.before = it.before.unwrap_or(totals);
+        totals = segment.after();
+        segment.restored_id = it.restored_id.map(LedgerId);
         Ok(segment)
     };
     stored.into_iter().map(parse).collect()
@@ -166,7 +168,8 @@ pub(in crate::managed_ledger) fn store_list(list: &LedgerList) -> (Vec<StoredSeg
     if !list.is_paged() {
         return (store_segments(list.segments().iter(), list.start()), None);
     }
-    let (layout, anchors) = (list.layout(), list.anchors());
+    let layout = list.layout();
+    let anchors = list.anchors();
     let copies = anchors.range(..layout.paged).flat_map(|number| list.within(*number..number + 1));
     let stored = StoredLayout {
         archived: layout.archived,
@@ -232,7 +235,8 @@ pub(in crate::managed_ledger) fn decode_node(bytes: &[u8]) -> Result<Node, Recor
     if stored.version != VERSION {
         return Err(RecordError::Version(stored.version));
     }
-    let (ledgers, links) = (parse_segments(stored.segments)?, parse_links(stored.links)?);
+    let ledgers = parse_segments(stored.segments)?;
+    let links = parse_links(stored.links)?;
     let is_whole = ledgers.windows(2).all(|it| it[0].id() < it[1].id() && it[0].after() == it[1].before);
     match (ledgers.is_empty(), links.is_empty()) {
         (false, true) if is_whole => Ok(Node::Leaf(ledgers)),
@@ -280,7 +284,9 @@ impl ArchiveGarbage {
         if version != VERSION {
             return Err(RecordError::Version(version));
         }
-        let (topic, roots, kept) = (TopicId(topic_id), parse_links(roots)?, kept.map(AttemptId));
+        let topic = TopicId(topic_id);
+        let roots = parse_links(roots)?;
+        let kept = kept.map(AttemptId);
         Ok(Self { topic, numbers: from..to, roots, kept, not_before_ms })
     }
 }

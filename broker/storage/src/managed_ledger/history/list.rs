@@ -154,7 +154,8 @@ impl LedgerList {
     #[must_use]
     pub fn run_from(&self, number: u64) -> &[Segment] {
         let rest = self.within(number..u64::MAX);
-        let (mut low, mut high) = (0, rest.len());
+        let mut low = 0;
+        let mut high = rest.len();
         while low < high {
             let middle = low.midpoint(high);
             if rest[middle].number() == number + middle as u64 { low = middle + 1 } else { high = middle }
@@ -186,7 +187,8 @@ impl LedgerList {
             return None;
         }
         let at = self.segments.partition_point(|segment| wanted.is_at_or_after(&segment.start()));
-        let (before, after) = (&self.segments[at.checked_sub(1)?], self.segments.get(at)?);
+        let before = &self.segments[at.checked_sub(1)?];
+        let after = self.segments.get(at)?;
         let is_in_before = match wanted {
             Wanted::Ledger(id) => id == before.id(),
             Wanted::Number(number) => number == before.number(),
@@ -202,7 +204,8 @@ impl LedgerList {
     pub fn lookup(&self, wanted: Wanted) -> Option<Lookup> {
         let (before, after) = self.gap(wanted)?;
         let numbers = before.number() + 1..after.number();
-        let ((low, value), (high, _)) = (wanted.values(&before.start()), wanted.values(&after.start()));
+        let (low, value) = wanted.values(&before.start());
+        let (high, _) = wanted.values(&after.start());
         let steps = u128::from(value.saturating_sub(low)) * u128::from(after.number() - before.number());
         let guess =
             before.number().saturating_add((steps / u128::from(high.saturating_sub(low).max(1))) as u64);
@@ -326,7 +329,8 @@ impl LedgerList {
         let Some(segment) = self.get_mut(ledger) else { return };
         let old = segment.offloaded_bytes();
         segment.offload = offload;
-        let (new, end) = (segment.offloaded_bytes(), segment.number() + 1);
+        let new = segment.offloaded_bytes();
+        let end = segment.number() + 1;
         self.layout.offloaded_bytes = (self.layout.offloaded_bytes + new).saturating_sub(old);
         self.layout.offload_end = self.layout.offload_end.max(end);
     }
@@ -336,8 +340,10 @@ impl LedgerList {
     /// # Errors
     /// This read must come first.
     pub fn plan_trim(&self, may_go: impl Fn(&Segment) -> bool, max: usize) -> Result<usize, Box<Lookup>> {
-        let (first, limit) = (self.start().ledgers, self.unarchived() + max as u64);
-        let (mut to, mut missing) = (first, None);
+        let first = self.start().ledgers;
+        let limit = self.unarchived() + max as u64;
+        let mut to = first;
+        let mut missing = None;
         for (at, segment) in self.within(first..limit).iter().take_while(|it| may_go(it)).enumerate() {
             let next = self.segments.get(at + 1);
             // The sweep reads the archive, so a gap in it can go unread.
@@ -392,7 +398,8 @@ impl LedgerList {
             return Some(Node::Inner(links.to_vec()));
         }
         // The ledger after the leaf must be in memory.
-        let (from, (_, run)) = (self.unarchived(), self.run_from(self.unarchived()).split_last()?);
+        let from = self.unarchived();
+        let (_, run) = self.run_from(self.unarchived()).split_last()?;
         let released = run.iter().take(LEAF_MAX).take_while(|it| !it.offload.on_bookies()).count();
         let to = (from + released as u64).min(self.layout.paged);
         let leaf = self.within(from..to - to % PAGE_LEDGERS);
@@ -429,6 +436,7 @@ impl LedgerList {
         let Layout { roots, archived, upload, .. } = &mut self.layout;
         roots.retain(|root| !link.numbers().contains(&(root.end - 1)));
         roots.insert(roots.partition_point(|root| root.end < link.end), link.clone());
-        (*archived, *upload) = (link.end.max(*archived), None);
+        *archived = link.end.max(*archived);
+        *upload = None;
     }
 }

@@ -154,7 +154,8 @@ impl Source<'_> {
     /// # Errors
     /// See [`ListError`].
     pub async fn on_bookies(&self, list: &LedgerList) -> Result<Vec<Segment>, ListError> {
-        let (prefix, mut ledgers) = (self.keys.ledger_pages_prefix(self.topic), Vec::new());
+        let prefix = self.keys.ledger_pages_prefix(self.topic);
+        let mut ledgers = Vec::new();
         let mut pages = Pages::new(self.meta, &prefix);
         while !list.pages().is_empty()
             && let Some(stored) = pages.next().await?
@@ -271,8 +272,8 @@ impl Source<'_> {
 
     /// Tries the most likely page, and then searches by halves.
     async fn search_pages(&self, lookup: &Lookup) -> Result<Vec<Segment>, ListError> {
-        let (mut low, mut high) =
-            (lookup.numbers.start / PAGE_LEDGERS, (lookup.numbers.end - 1) / PAGE_LEDGERS);
+        let mut low = lookup.numbers.start / PAGE_LEDGERS;
+        let mut high = (lookup.numbers.end - 1) / PAGE_LEDGERS;
         let mut page = lookup.guess / PAGE_LEDGERS;
         if let Wanted::Number(_) = lookup.wanted {
             return self.pages(page..(high + 1).min(page + PAGES_AHEAD), lookup).await;

@@ -26,8 +26,10 @@ pub async fn sweep_archives(
     keys: &Keys,
     nodes: &dyn Nodes,
 ) -> Result<bool, MetaError> {
-    let (prefix, cache) = (keys.archive_garbage_prefix(), NodeCache::default());
-    let (mut pages, mut unfinished) = (Pages::new(meta, &prefix), None);
+    let prefix = keys.archive_garbage_prefix();
+    let cache = NodeCache::default();
+    let mut pages = Pages::new(meta, &prefix);
+    let mut unfinished = None;
     while let Some(page) = pages.next().await? {
         for stored in page {
             let topic = stored.key.rsplit_once('/').map(|(topic, _)| topic.to_owned());
@@ -53,7 +55,8 @@ async fn sweep_range(
     nodes: (&dyn Nodes, &NodeCache),
     stored: &Record,
 ) -> Result<bool, ListError> {
-    let (mut range, mut revision) = (ArchiveGarbage::decode(&stored.value)?, stored.mod_revision);
+    let mut range = ArchiveGarbage::decode(&stored.value)?;
+    let mut revision = stored.mod_revision;
     let source = Source { meta, keys, nodes: Some(nodes), topic: (range.topic, 0) };
     while !range.numbers.is_empty() {
         let to = range.numbers.end.min(range.numbers.start + STEP);

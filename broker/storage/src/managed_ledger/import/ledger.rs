@@ -51,7 +51,8 @@ impl ImportedLedger {
         if position != self.next {
             return Err(ImportError::Order(position));
         }
-        (self.next.entry, self.last_ms) = (position.entry.next(), entry.header.timestamp_ms);
+        self.next.entry = position.entry.next();
+        self.last_ms = entry.header.timestamp_ms;
         self.batch_bytes += geminga_bookie_client::entry::HEADER_LEN + entry.payload.len();
         self.batch.push(entry);
         if self.batch_bytes >= BATCH_BYTES { self.send().await } else { Ok(()) }

@@ -108,12 +108,15 @@ pub fn due(
     now_ms: u64,
     retry_at: impl Fn(LedgerId) -> Option<u64>,
 ) -> Due {
-    let (mut due, rules) = (Due::default(), &rules.with_object_class(segments, now_ms));
+    let mut due = Due::default();
+    let rules = &rules.with_object_class(segments, now_ms);
     let mut wake = |at_ms: u64| due.wake_ms = Some(due.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
     let end_bytes = open_bytes + segments.last().map_or(0, |last| last.after().bytes);
     // The ledgers of one upload attempt share an object and must be finished together.
     let mut interrupted: BTreeMap<AttemptId, Vec<LedgerId>> = BTreeMap::new();
-    let (mut next, mut upload, mut again) = (UploadGroup::default(), None, None);
+    let mut next = UploadGroup::default();
+    let mut upload = None;
+    let mut again = None;
     for segment in segments {
         // As in Pulsar, the size counts this ledger and all newer ones, offloaded or not.
         let behind = end_bytes - segment.before.bytes;

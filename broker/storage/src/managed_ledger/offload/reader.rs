@@ -62,7 +62,8 @@ impl Source for LedgerReader {
 }
 
 fn sourced(ledger: LedgerId, read: ReadEntry) -> IndexedEntry {
-    let (id, Entry { header, payload }) = (read.position.entry, read.entry);
+    let id = read.position.entry;
+    let Entry { header, payload } = read.entry;
     let bytes = header.encode();
     let crc = geminga_bookie_client::entry::checksum(ledger, id, &header, &payload);
     IndexedEntry {

@@ -100,8 +100,9 @@ mod tests {
         let store = geminga_offload::StoreName::parse(&"s".repeat(24)).unwrap();
         let shape =
             geminga_offload::writer::ObjectLayout { size: 1 << 40, footer_offset: 1 << 39, footer_crc: 1 };
-        let (mut listed, begun_ms, owner_epoch) =
-            (Vec::new(), 1 << 41, geminga_common::ids::OwnerEpoch(1 << 20));
+        let mut listed = Vec::new();
+        let begun_ms = 1 << 41;
+        let owner_epoch = geminga_common::ids::OwnerEpoch(1 << 20);
         for n in 0..1000 {
             let ledger = [key::SCHEMAS, key::ABORTED, key::RESTORED, key::START, LedgerId(n)][n as usize % 5];
             let id = AttemptId(n);

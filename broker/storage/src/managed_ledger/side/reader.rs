@@ -91,7 +91,8 @@ impl SideReader {
         Box::pin(async move {
             let mut bytes = Vec::new();
             while !ids.is_empty() {
-                let (first, last) = (EntryId(ids.start), EntryId(ids.end - 1));
+                let first = EntryId(ids.start);
+                let last = EntryId(ids.end - 1);
                 let read =
                     self.bookies.read(&self.view, first, last, READ_BYTES_MAX, ReadClass::CatchUp).await;
                 for entry in read.map_err(|error| SideError::Read(self.view.id, error))? {

@@ -90,7 +90,8 @@ impl Summary {
             VERSION_ABRIDGED => true,
             _ => return Err(SideError::Corrupt),
         };
-        let (horizon, entries) = (reader.position()?, reader.varint()?);
+        let horizon = reader.position()?;
+        let entries = reader.varint()?;
         let last_batch_index = reader.varint()?.checked_sub(1).map(|index| index as u32);
         let spans = read_spans(&mut reader)?;
         let mut times = ViewTimes::default();
@@ -114,7 +115,8 @@ pub(crate) fn put_spans(out: &mut Vec<u8>, spans: &[Span]) {
 }
 
 pub(crate) fn read_spans(reader: &mut Reader<'_>) -> Result<Vec<Span>, SideError> {
-    let (mut spans, mut ledger) = (Vec::new(), 0_u64);
+    let mut spans = Vec::new();
+    let mut ledger = 0_u64;
     for _ in 0..reader.varint()? {
         ledger = ledger.saturating_add(reader.varint()?);
         spans.push(Span { ledger: LedgerId(ledger), entries: reader.varint()?.saturating_add(1) });

@@ -22,8 +22,8 @@ async fn change(owner: &mut Owner, add: Option<FinishedSide>, remove: Vec<Ledger
 #[tokio::test]
 async fn a_listed_ledger_is_read_counted_and_repaired_with_its_topic() {
     let rig = Rig::new(small());
-    let (mut owner, blocks) =
-        (rig.open().await, [Bytes::from(vec![1; 2 << 20]), Bytes::from_static(b"small")]);
+    let mut owner = rig.open().await;
+    let blocks = [Bytes::from(vec![1; 2 << 20]), Bytes::from_static(b"small")];
     let side = write(&owner, &blocks).await;
     let id = side.id();
     change(&mut owner, Some(side), Vec::new()).await;
@@ -57,9 +57,11 @@ async fn a_listed_ledger_is_read_counted_and_repaired_with_its_topic() {
 #[tokio::test]
 async fn a_ledger_is_deleted_if_its_writer_fails_but_not_while_it_is_written() {
     let rig = Rig::new(small());
-    let (mut owner, keys) = (rig.open().await, &rig.deps.keys);
+    let mut owner = rig.open().await;
+    let keys = &rig.deps.keys;
     let count = async |prefix: String| rig.meta.list(&prefix, None, 10).await.unwrap().len();
-    let (dropped, of_dead_broker) = (write(&owner, &[]).await, write(&owner, &[]).await);
+    let dropped = write(&owner, &[]).await;
+    let of_dead_broker = write(&owner, &[]).await;
     delete_abandoned(&rig.deps).await.unwrap();
     assert_eq!(count(keys.side_writers_prefix()).await, 2);
     drop(dropped);

@@ -50,7 +50,8 @@ impl SideFactory {
         let id = deps.ledgers.allocate_id(id).await?;
         deps.ledgers.prepare(self.target).await?;
         let plan = deps.ledgers.plan_create_with(id, self.attributes.clone(), self.target, None)?;
-        let (registration, key) = (deps.side_writers.register(id), deps.keys.side_writer(id));
+        let registration = deps.side_writers.register(id);
+        let key = deps.keys.side_writer(id);
         let mut txn = Txn { compares: [&deps.guard[..], &plan.compares].concat(), ops: plan.ops.clone() };
         txn.ops.push(Op::put(key.clone(), deps.side_writers.broker()));
         let TxnOutcome::Committed(revision) = deps.meta.txn(txn).await? else {
@@ -140,7 +141,8 @@ impl SideWriter {
         trailer: &[u8],
         summary: Bytes,
     ) -> Result<FinishedSide, SideError> {
-        let (footer, mut bytes) = (EntryId(self.entries), vec![FOOTER_VERSION]);
+        let footer = EntryId(self.entries);
+        let mut bytes = vec![FOOTER_VERSION];
         put_varint(&mut bytes, self.footer.blocks() as u64);
         self.footer.ends.iter().for_each(|end| put_varint(&mut bytes, *end));
         bytes.extend_from_slice(trailer);
@@ -161,7 +163,8 @@ impl SideWriter {
         let replicated = self.wait(|progress| progress.drained() && progress.lafr == progress.lac);
         tokio::time::timeout(SETTLE_MAX, replicated).await.unwrap_or(Ok(()))?;
         self.wait(Progress::drained).await?;
-        let (plan, mut close) = (self.writer.plan_close()?, self.claim);
+        let plan = self.writer.plan_close()?;
+        let mut close = self.claim;
         close.compares.extend(plan.compares);
         close.ops.extend(plan.ops);
         let side = SideLedger { purpose, ledger: plan.closed, footer, summary };

@@ -8,7 +8,8 @@ use geminga_common::ids::Incarnation;
 impl Owner {
     /// Processes events and ticks for `time`, or until no ledger is open.
     async fn quiet(&mut self, time: Duration) -> Vec<Output> {
-        let (until, mut out) = (self.clock.mono() + time, Vec::new());
+        let until = self.clock.mono() + time;
+        let mut out = Vec::new();
         while self.clock.mono() < until && self.ml.has_open_ledger() {
             match tokio::time::timeout(Duration::from_millis(2), self.mailbox.recv()).await {
                 Ok(event) => self.ml.on_event(event.unwrap(), &mut out),

@@ -45,14 +45,17 @@ impl Rig {
 
     /// Moves ensemble slot 0 of every closed ledger, with its entries, to the spare bookie.
     async fn move_to_spare(&self) {
-        let (spare, bookies) = (self.spare(), self.bookies.clone());
+        let spare = self.spare();
+        let bookies = self.bookies.clone();
         self.repair(|ledger| {
             let old = ledger.fragments[0].ensemble[0].replace(spare.clone()).unwrap();
-            let (id, last) = (ledger.id, ledger.last.unwrap().0);
+            let id = ledger.id;
+            let last = ledger.last.unwrap().0;
             let entries = bookies.with_store(&old.id, |s| {
                 (0..=last).filter_map(|e| s.entry(id, EntryId(e)).cloned()).collect::<Vec<_>>()
             });
-            let (entries, term) = (entries.unwrap(), ledger.term);
+            let entries = entries.unwrap();
+            let term = ledger.term;
             let add = Add { ledger: id, term, lac: None, lafr: None, attributes: None, entries };
             bookies.with_store(&spare.id, |s| s.add(&spare, add)).unwrap().unwrap();
         })
@@ -221,7 +224,8 @@ async fn failed_reads_reload_the_record_at_most_once_a_second() {
     owner.changed(token).await.unwrap();
     owner.ml.cx.cache.trim(owner.ml.end_position());
     rig.bookies.refs()[..3].iter().for_each(|b| rig.bookies.faults(&b.id, |f| f.down = true));
-    let (first, gets) = (owner.ml.first_position(), rig.gets());
+    let first = owner.ml.first_position();
+    let gets = rig.gets();
     let limit = ReadLimit { entries: 3, bytes: 1 << 20 };
     let mut now = rig.clock.mono();
     let until = now + Duration::from_millis(2500);

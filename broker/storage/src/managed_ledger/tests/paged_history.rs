@@ -31,7 +31,8 @@ async fn list(owner: &mut Owner, wanted: Wanted) {
 
 /// Checks one entry against the positions of all entries, of which `first` are trimmed.
 async fn check_entry(owner: &mut Owner, all: &[Position], first: usize, nth: usize) {
-    let (at, end) = (all[nth], owner.ml.end_position());
+    let at = all[nth];
+    let end = owner.ml.end_position();
     assert!(owner.ml.holds(at) && owner.ml.clamp(at) == at);
     assert!(owner.ml.entries_between(at, end) >= (all.len() - nth) as u64);
     assert!(all.get(nth + 1).is_none_or(|next| owner.ml.next_position(at) <= *next));
@@ -44,9 +45,11 @@ async fn check_entry(owner: &mut Owner, all: &[Position], first: usize, nth: usi
 }
 
 async fn run(seed: u64) {
-    let (mut story, mut rng) = (story(), Rng::seeded(seed));
+    let mut story = story();
+    let mut rng = Rng::seeded(seed);
     let mut owner = story.rig.open().await;
-    let (mut all, mut first) = (owner.append(0..200).await, 0);
+    let mut all = owner.append(0..200).await;
+    let mut first = 0;
     for _ in 0..80 {
         match rng.below(8) {
             0 | 1 => {

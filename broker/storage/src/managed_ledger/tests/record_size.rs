@@ -24,11 +24,13 @@ async fn without_pages_a_larger_record_makes_larger_ledgers() {
 
 #[test]
 fn a_long_lived_topic_stays_below_the_record_size_limit() {
-    let (config, hour) = (Config::default(), Duration::from_secs(3600));
+    let config = Config::default();
+    let hour = Duration::from_secs(3600);
     assert_eq!(config.rolls_at(400_000), config);
     // One burst every 15 minutes, each in a ledger that closes as idle. A ledger with three bookies and an
     // object takes about 250 bytes of the record.
-    let (mut bytes, mut age) = (0, Duration::ZERO);
+    let mut bytes = 0;
+    let mut age = Duration::ZERO;
     while age < 20 * 365 * 24 * hour {
         let idle = config.rolls_at(bytes).idle_close;
         age += idle.max(hour / 4);

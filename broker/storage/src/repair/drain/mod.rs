@@ -55,8 +55,8 @@ pub(super) async fn run(deps: &Deps) {
 
 /// Reads the records of the drains that are in force.
 async fn requested(deps: &Deps) -> Result<BTreeMap<BookieRef, (DrainRecord, Revision)>, MetaError> {
-    let (draining, mut found): (Vec<_>, _) =
-        (deps.bookies.registry.view().draining().collect(), BTreeMap::new());
+    let draining: Vec<_> = deps.bookies.registry.view().draining().collect();
+    let mut found = BTreeMap::new();
     for bookie in draining {
         let Some(stored) = deps.metadata.get(&deps.keys.drain(&bookie.id)).await? else { continue };
         let record = DrainRecord::from_bytes(&stored.value);
@@ -81,7 +81,9 @@ impl<'d> Drains<'d> {
 
     async fn work(&self) {
         let moved = || self.bookies.values().map(|it| it.lock().record.ledgers_moved).sum::<u64>();
-        let (mut pauses, mut rechecks, mut pause) = (PAUSE.start(), RECHECK.start(), SETTLE);
+        let mut pauses = PAUSE.start();
+        let mut rechecks = RECHECK.start();
+        let mut pause = SETTLE;
         loop {
             tokio::time::sleep(pause).await;
             let before = moved();
@@ -111,13 +113,15 @@ impl<'d> Drains<'d> {
 
     /// Stores the progress. Returns false instead if a drain was requested or cancelled since [`Self::load`].
     pub(super) async fn report(&self) -> Result<bool, MetaError> {
-        let (d, stored) = (self.deps, requested(self.deps).await?);
+        let d = self.deps;
+        let stored = requested(self.deps).await?;
         let ours = self.bookies.iter().map(|(bookie, it)| (bookie, it.lock().record.started_ms));
         if !ours.eq(stored.iter().map(|(bookie, (record, _))| (bookie, record.started_ms))) {
             return Ok(false);
         }
         for (bookie, (old, revision)) in stored {
-            let (key, now_ms) = (d.keys.drain(&bookie.id), d.clock.wall_ms());
+            let key = d.keys.drain(&bookie.id);
+            let now_ms = d.clock.wall_ms();
             let new =
                 DrainRecord { updated_ms: old.updated_ms, ..self.bookies[&bookie].lock().record.clone() };
             if new != old || (!new.drained && now_ms.abs_diff(old.updated_ms) >= HEARTBEAT_MS) {

@@ -50,10 +50,14 @@ impl<'m> Mover<'m> {
     pub(super) async fn move_ledgers_of(&self, key: String) -> Result<(), MetaError> {
         let d = self.deps;
         let Some(stored) = d.metadata.get(&key).await? else { return Ok(()) };
-        let (owner, mut batch) = (owner_record::name_of(&d.keys, &key), Batch::default());
+        let owner = owner_record::name_of(&d.keys, &key);
+        let mut batch = Batch::default();
         // The next scan reports an unreadable record.
         for old in closed_ledgers(&*d.metadata, &d.keys, &stored).await?.unwrap_or_default() {
-            let (mut new, mut copies, mut surplus, begun) = (old.clone(), Vec::new(), None, d.clock.mono());
+            let mut new = old.clone();
+            let mut copies = Vec::new();
+            let mut surplus = None;
+            let begun = d.clock.mono();
             if let Some(plan) = self.plan {
                 let Some((from, to)) = plan.move_of(&d.bookies.registry.view(), &owner, &old) else {
                     continue;
@@ -86,7 +90,9 @@ impl<'m> Mover<'m> {
         from: &BookieRef,
         placement: &dyn Placement,
     ) -> Option<Copied> {
-        let (d, id, bytes) = (self.deps, ledger.id, share(ledger, from)?);
+        let d = self.deps;
+        let id = ledger.id;
+        let bytes = share(ledger, from)?;
         // A large ledger takes long, so its bytes are counted as they are copied.
         let uncounted = Mutex::new(bytes);
         let copied = |_, more: u64| {
@@ -114,7 +120,8 @@ impl<'m> Mover<'m> {
         };
         let Outcome { ledger: new, stuck } = driver::move_off(&deps, ledger.clone(), from).await;
         *ledger = new;
-        let (uncounted, problem) = (*uncounted.lock(), stuck.map(|stuck| stuck.to_string()));
+        let uncounted = *uncounted.lock();
+        let problem = stuck.map(|stuck| stuck.to_string());
         Some(Copied { from: from.clone(), bytes, uncounted, problem })
     }
 

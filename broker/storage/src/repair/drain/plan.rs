@@ -62,8 +62,8 @@ fn is_in_service(view: &View, bookie: &BookieRef) -> bool {
 
 /// Whether `to` may replace `from`: the ledger is healthy, and its placement gets no worse.
 fn may_replace(view: &View, owner: &str, ledger: &ClosedLedger, from: &BookieRef, to: &BookieRef) -> bool {
-    let (scope, members) =
-        (Scope { owner, quorum: ledger.quorum }, former_holders::members(&ledger.fragments));
+    let scope = Scope { owner, quorum: ledger.quorum };
+    let members = former_holders::members(&ledger.fragments);
     let preference = |bookie: &BookieRef| view.settings.preference(scope.namespace(), &bookie.id);
     let keeps_spread = |job: &plan::Job| {
         let write_sets = (0..ledger.quorum.ensemble()).map(|id| ledger.quorum.write_set(EntryId(id.into())));
@@ -152,7 +152,8 @@ impl Plan {
         ledger: &ClosedLedger,
     ) -> Option<&(BookieRef, BookieRef)> {
         let planned @ (from, to) = self.moves.get(&ledger.id)?;
-        let (source, destination) = (Disk::of(view, from)?, Disk::of(view, to)?);
+        let source = Disk::of(view, from)?;
+        let destination = Disk::of(view, to)?;
         let helps = destination.has_space() && destination.usage_with(0.0) < source.usage_with(0.0);
         (helps && may_replace(view, owner, ledger, from, to)).then_some(planned)
     }

@@ -28,10 +28,13 @@ impl Progress {
 
     /// Takes the result of a scan. `unreadable` is the key of a record that it could not decode.
     pub(super) fn begin_pass(&mut self, found: &Holdings, unreadable: Option<&str>, now: Mono) {
-        (self.pass_begun, self.cost_moved, self.problem) = (now, 0, None);
+        self.pass_begun = now;
+        self.cost_moved = 0;
+        self.problem = None;
         let record = &mut self.record;
-        (record.ledgers_left, record.bytes_left, record.open_ledgers) =
-            (found.ledgers, found.bytes, found.open);
+        record.ledgers_left = found.ledgers;
+        record.bytes_left = found.bytes;
+        record.open_ledgers = found.open;
         record.drained = found.ledgers == 0 && found.open == 0 && unreadable.is_none();
         record.seconds_left = None;
         if let Some(key) = unreadable {

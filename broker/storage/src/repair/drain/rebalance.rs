@@ -30,7 +30,8 @@ const REPORT: Duration = Duration::from_secs(1);
 
 /// Rebalances for as long as this broker is the leader. Never returns.
 pub(in crate::repair) async fn run(d: &Deps) {
-    let (registry, mut retries) = (&d.bookies.registry, RETRY.start());
+    let registry = &d.bookies.registry;
+    let mut retries = RETRY.start();
     while d.bookies.rebalance_rate > 0 && registry.until(|view| Plan::new(view).is_some()).await.is_some() {
         sleep(SETTLE).await;
         // An earlier release would choose a surplus copy as a destination, and cannot take a ledger back.
@@ -60,7 +61,8 @@ pub(in crate::repair) async fn run(d: &Deps) {
 async fn pass(d: &Deps) -> Result<u64, MetaError> {
     let view = d.bookies.registry.view();
     let Some(plan) = Plan::new(&view) else { return Ok(0) };
-    let (sources, plan) = (plan.sources(), Mutex::new(plan));
+    let sources = plan.sources();
+    let plan = Mutex::new(plan);
     let select = |owner: &str, ledger: &ClosedLedger| plan.lock().consider(&view, owner, ledger);
     let survey = Survey::selecting(sources, &*d.metadata, &d.keys, Some(&select)).await?;
     let begin = |(bookie, planned): (BookieRef, Holdings)| {
@@ -73,8 +75,10 @@ async fn pass(d: &Deps) -> Result<u64, MetaError> {
         };
         (planned.ledgers > 0).then(|| (bookie, Mutex::new(Progress::new(record, d.clock.mono()))))
     };
-    let (plan, bookies) = (plan.into_inner(), survey.holdings.into_iter().filter_map(begin).collect());
-    let (mover, done) = (Mover::new(d, &bookies, Some(&plan)), tokio::sync::Notify::new());
+    let plan = plan.into_inner();
+    let bookies = survey.holdings.into_iter().filter_map(begin).collect();
+    let mover = Mover::new(d, &bookies, Some(&plan));
+    let done = tokio::sync::Notify::new();
     let moves = async {
         for key in survey.owners {
             mover.move_ledgers_of(key).await?;

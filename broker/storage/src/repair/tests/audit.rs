@@ -103,7 +103,8 @@ async fn a_bookie_that_dies_while_an_audit_waits_is_unreachable() {
     // One bookie is in the open ledger's ensemble, and the other is in no ensemble.
     for at in [1, 3] {
         let whole = Whole::new().await;
-        let (id, turn) = (&whole.scene.refs[at].id, whole.status.audit_lock.lock().await);
+        let id = &whole.scene.refs[at].id;
+        let turn = whole.status.audit_lock.lock().await;
         let dies = async {
             whole.scene.bookies.faults(id, |f| f.down = true);
             drop(turn);

@@ -77,7 +77,8 @@ async fn open_ledgers_and_unreadable_records_keep_a_bookie_from_being_drained() 
 async fn a_cancelled_drain_is_not_stored_again() {
     let scene = scene(4).await;
     let deps = scene.deps(&Scan { draining: &[0], ..Scan::default() }).await;
-    let (drains, key) = (Drains::load(&deps).await.unwrap(), scene.keys.drain(&scene.refs[0].id));
+    let drains = Drains::load(&deps).await.unwrap();
+    let key = scene.keys.drain(&scene.refs[0].id);
     drains.pass().await.unwrap();
     scene.put(Op::delete(key.clone())).await;
     assert!(!drains.report().await.unwrap());
@@ -112,7 +113,8 @@ async fn drain_and_repair_store_many_ledgers_with_one_write() {
     let drain = Scan { draining: &[0], ..Scan::default() };
     let lost = Scan { lost_data: Some(0), all: true, ..Scan::default() };
     for (scan, ranges) in [(drain, vec![]), (lost, vec![]), (Scan::default(), vec![range(0, 3, 2)])] {
-        let (scene, mut records) = (scene(4).await, Vec::new());
+        let scene = scene(4).await;
+        let mut records = Vec::new();
         for id in 10..210 {
             (0..3).for_each(|at| scene.give(at, id, 0..=LAST));
             let record =
@@ -123,7 +125,8 @@ async fn drain_and_repair_store_many_ledgers_with_one_write() {
             records.push(record);
         }
         let before = scene.chain(&records.iter().collect::<Vec<_>>(), None).await;
-        let (deps, writes) = (scene.deps(&scan).await, scene.store.watch(&scene.key()).await.unwrap());
+        let deps = scene.deps(&scan).await;
+        let writes = scene.store.watch(&scene.key()).await.unwrap();
         match scan.draining {
             [] => drop(scene.run(deps, &scan).await),
             _ => drop(pass(&scene, &deps).await),

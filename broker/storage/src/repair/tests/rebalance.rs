@@ -26,7 +26,8 @@ async fn planned(usage: [u64; 4], zones: &str, groups: &str, dead: &[usize]) -> 
             view.bookies.get_mut(id).unwrap().record.as_mut().unwrap().room = DiskSpace::NoNewLedgers;
         }
     }
-    let (Some(mut plan), mut after) = (Plan::new(&view), usage) else { return usage };
+    let Some(mut plan) = Plan::new(&view) else { return usage };
+    let mut after = usage;
     for id in 0..90 {
         let ledger =
             scene.record(id, scene.refs[..3].iter().cloned().map(Some).collect(), vec![]).closed().unwrap();
@@ -63,7 +64,8 @@ async fn full_bookies_are_levelled_once_within_zones_and_groups() {
 
 #[tokio::test(start_paused = true)]
 async fn a_surplus_copy_is_no_destination_until_it_is_deleted() {
-    let (scene, ledger) = (Scene::new(1), LedgerId(5));
+    let scene = Scene::new(1);
+    let ledger = LedgerId(5);
     let bookie = &scene.refs[0];
     scene.give(0, 5, 0..=LAST);
     scene.put(surplus::schedule(&scene.keys, ledger, bookie)).await;

@@ -8,9 +8,11 @@ use geminga_bookie_client::rpc::BookieRpc as _;
 /// Relocates an open ledger on the bookies 0 to 2, and returns its last entry, ensemble and slots to repair. Each
 /// bookie holds the slot of its digit, the first (`<`) or second (`>`) half, nothing (`.`), a tombstone (`x`), or is down (`?`).
 async fn relocated(write_quorum: u32, holdings: &str) -> Option<(u64, String, Vec<u32>)> {
-    let (scene, id) = (Scene::new(holdings.len()), LedgerId(5));
+    let scene = Scene::new(holdings.len());
+    let id = LedgerId(5);
     let mut record = scene.record(5, scene.refs[..3].iter().cloned().map(Some).collect(), vec![]);
-    (record.state, record.quorum) = (LedgerState::Open, QuorumSpec::new(3, write_quorum, 2).unwrap());
+    record.state = LedgerState::Open;
+    record.quorum = QuorumSpec::new(3, write_quorum, 2).unwrap();
     Arc::make_mut(&mut record.attributes).kind = LedgerKind::TopicData;
     scene.put(Op::put(scene.keys.ledger(id), record.encode())).await;
     scene.put(surplus::schedule(&scene.keys, id, &scene.refs[3])).await;

@@ -19,10 +19,12 @@ fn put(key: &str) -> Txn {
 async fn a_user_limited_to_the_prefix_can_make_every_call() {
     for version in ["3.4", "3.6"] {
         let Some(binary) = find("a limited etcd user", Some(version)) else { continue };
-        let (etcd, tasks) = (LocalEtcd::start_with(&binary, &["--bcrypt-cost=4"]), TaskGroup::new());
+        let etcd = LocalEtcd::start_with(&binary, &["--bcrypt-cost=4"]);
+        let tasks = TaskGroup::new();
         Admin::connect(&etcd.url()).await.restrict("geminga", PREFIX).await;
         let store = EtcdStore::connect(limited(&etcd, PREFIX), &tasks).await.unwrap();
-        let (key, mut watch) = (format!("{PREFIX}k"), store.watch(PREFIX).await.unwrap());
+        let key = format!("{PREFIX}k");
+        let mut watch = store.watch(PREFIX).await.unwrap();
         let lease = store.lease_grant(Duration::from_secs(60)).await.unwrap();
         let leased = Op::Put { key: key.clone(), value: "1".into(), lease: Some(lease) };
         store.txn(Txn { compares: vec![], ops: vec![leased] }).await.unwrap();
@@ -58,7 +60,8 @@ async fn a_change_to_users_or_roles_leads_to_a_new_login() {
         let secret = tempfile::NamedTempFile::new().unwrap();
         std::io::Write::write_all(&mut secret.as_file(), b"signing key").unwrap();
         let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.path().display());
-        let (etcd, tasks) = (LocalEtcd::start_with(&binary, &["--bcrypt-cost=4", &jwt]), TaskGroup::new());
+        let etcd = LocalEtcd::start_with(&binary, &["--bcrypt-cost=4", &jwt]);
+        let tasks = TaskGroup::new();
         let mut admin = Admin::connect(&etcd.url()).await;
         admin.restrict("geminga", PREFIX).await;
         let store = EtcdStore::connect(limited(&etcd, PREFIX), &tasks).await.unwrap();

@@ -6,7 +6,8 @@ use futures::future::join_all;
 #[tokio::test]
 async fn concurrent_transactions_and_reads_share_requests_but_not_outcomes() {
     for binary in ["3.4", "3.6"].into_iter().filter_map(|version| find("batching", Some(version))) {
-        let (etcd, tasks) = (LocalEtcd::start(&binary), TaskGroup::new());
+        let etcd = LocalEtcd::start(&binary);
+        let tasks = TaskGroup::new();
         let store = connect(&etcd, &tasks).await;
         // Two transactions compete for each key, and a third has a condition that never holds.
         let create = |n: usize| {

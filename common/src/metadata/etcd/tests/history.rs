@@ -39,7 +39,8 @@ async fn all_pages_of_a_listing_show_one_revision() {
 #[tokio::test]
 async fn the_leader_compacts_history_older_than_an_hour() {
     let Some(w) = world("compaction").await else { return };
-    let (mut admin, mut compactor) = (Admin::connect(&w.etcd.url()).await, Compactor::new(Mode::Auto, HOUR));
+    let mut admin = Admin::connect(&w.etcd.url()).await;
+    let mut compactor = Compactor::new(Mode::Auto, HOUR);
     let mut written = Vec::new();
     for (hours, leader, compacts) in [(0, true, false), (1, false, false), (2, true, true)] {
         written.push(admin.put("/geminga/any/v1/k").await);
@@ -73,7 +74,8 @@ async fn foreign_keys_prevent_compaction_unless_it_is_forced() {
 async fn nospace_is_an_unknown_outcome_with_its_own_message() {
     let Some(binary) = find("a full etcd", None) else { return };
     let flags = ["--quota-backend-bytes=1000000", "--backend-batch-limit=1"];
-    let (etcd, tasks) = (LocalEtcd::start_with(&binary, &flags), TaskGroup::new());
+    let etcd = LocalEtcd::start_with(&binary, &flags);
+    let tasks = TaskGroup::new();
     let w = World { store: connect(&etcd, &tasks).await, etcd, tasks };
     let mut admin = Admin::connect(&w.etcd.url()).await;
     let error = loop {
@@ -119,7 +121,8 @@ async fn any_broker_compacts_a_young_history_that_is_too_large() {
 async fn background_writes_slow_down_near_the_quota_but_continue() {
     let Some(binary) = find("pacing", None) else { return };
     let flags = ["--quota-backend-bytes=8000000", "--backend-batch-limit=1"];
-    let (etcd, tasks) = (LocalEtcd::start_with(&binary, &flags), TaskGroup::new());
+    let etcd = LocalEtcd::start_with(&binary, &flags);
+    let tasks = TaskGroup::new();
     let config = Config { quota_bytes: 8_000_000, ..Config::plain(vec![etcd.url()]) };
     let w = World { store: EtcdStore::connect(config, &tasks).await.unwrap(), etcd, tasks };
     while w.store.size().await.unwrap().unwrap().used < 5_700_000 {

@@ -20,7 +20,8 @@ fn a_context_sends_its_credentials_only_to_its_own_url() -> Result<()> {
     )?;
     let config = dir.join("config").display().to_string();
     let flags = ["--secure", "--pulsar-tls-port", "0", "--https-port", "0", "--config", &config];
-    let (server, trust) = (Standalone::start(&dir, &flags)?, "--tls-ca-file security/ca.crt");
+    let server = Standalone::start(&dir, &flags)?;
+    let trust = "--tls-ca-file security/ca.crt";
     let cli = Cli::with(server, home, &format!("{trust} --token-file security/admin.token"))?;
     let file = dir.join("geminga/contexts.toml");
     assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o600);

@@ -68,7 +68,8 @@ fn partitions_are_summed_and_a_terminal_is_asked() -> Result<()> {
         cli.ok(&format!("admin subscriptions create {topic} .."))?;
         cli.feed(&format!("produce {topic}"), numbers(30))?;
     }
-    let (verb, target) = ("admin subscriptions", "shop/eu/wide ..");
+    let verb = "admin subscriptions";
+    let target = "shop/eu/wide ..";
     cli.shows(&format!("{verb} skip {target} --count 25 --yes"), &["Dropped 25 messages"])?;
     cli.shows(&format!("{verb} seek {target} --to latest --yes"), &["Dropped 5 messages"])?;
     cli.fails(&format!("{verb} seek {target} --to 1:0"), &["GM-2018"])?;

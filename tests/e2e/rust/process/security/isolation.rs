@@ -11,7 +11,8 @@ use serde_json::json;
 
 /// Publishes the tenant's name to `TENANT/ns/t`, and returns the message's id.
 fn publish(secure: &Secure, tenant: &str) -> Result<MessageIdData> {
-    let (app, topic) = (format!("{tenant}-app"), format!("persistent://{tenant}/ns/t"));
+    let app = format!("{tenant}-app");
+    let topic = format!("persistent://{tenant}/ns/t");
     secure.change(&app, "PUT", &format!("persistent/{tenant}/ns/t/subscription/s"), "")?;
     let mut client = secure.connect(&app)?;
     client.producer(&topic, 1)?;
@@ -22,7 +23,8 @@ fn publish(secure: &Secure, tenant: &str) -> Result<MessageIdData> {
 #[test]
 fn a_message_id_of_another_tenant_gives_no_access() -> Result<()> {
     let secure = Secure::start("warn")?;
-    let (foreign, _own) = (publish(&secure, "green")?, publish(&secure, "blue")?);
+    let foreign = publish(&secure, "green")?;
+    let _own = publish(&secure, "blue")?;
     let read = format!("persistent/blue/ns/t/ledger/{}/entry/{}", foreign.ledger_id, foreign.entry_id);
     let (status, body) = secure.request("blue-admin", "GET", &read, "")?;
     ensure!(status == 404, "{status} {body}");

@@ -25,7 +25,8 @@ fn token(role: &str) -> Result<String> {
 
 /// Writes the secret key and a configuration with token authentication and `more`. Returns its path.
 fn write_config(dir: &Path, more: &str) -> Result<String> {
-    let (key, config) = (dir.join("secret.key"), dir.join("geminga.toml"));
+    let key = dir.join("secret.key");
+    let config = dir.join("geminga.toml");
     std::fs::write(&key, SECRET)?;
     let auth =
         format!("token_secret_key_file = {key:?}\nsuper_users = [\"root\"]\nmetrics_roles = [\"monitor\"]");

@@ -42,7 +42,8 @@ fn an_expired_token_must_be_replaced_by_one_of_the_same_role() -> Result<()> {
     let exp = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 5;
     let short = sign(&json!({ "sub": "blue-app", "exp": exp }), SECRET)?;
     let connect = |can_refresh| secure.connect_with(&short, can_refresh);
-    let (mut renewed, mut old_client) = (connect(true)?, connect(false)?);
+    let mut renewed = connect(true)?;
+    let mut old_client = connect(false)?;
     let mut refused = [
         (connect(true)?, Some(token("root")?), "cannot change"),
         (connect(true)?, Some(short.clone()), "expired"),
@@ -60,9 +61,10 @@ fn an_expired_token_must_be_replaced_by_one_of_the_same_role() -> Result<()> {
 
 #[test]
 fn replacing_the_key_file_ends_connections_with_tokens_of_the_old_key() -> Result<()> {
-    let (secure, new_secret) = (Secure::start("warn")?, [9; 32]);
-    let (mut old, mut renewed) =
-        (secure.connect("blue-app")?, secure.connect_with(&token("blue-app")?, true)?);
+    let secure = Secure::start("warn")?;
+    let new_secret = [9; 32];
+    let mut old = secure.connect("blue-app")?;
+    let mut renewed = secure.connect_with(&token("blue-app")?, true)?;
     std::fs::write(secure.dir.path().join("secret.key"), new_secret)?;
     answer_challenge(&mut renewed, Some(sign(&json!({ "sub": "blue-app" }), &new_secret)?))?;
     says(&failure(old.expect(|_| false))?, &["GM-7001", "not signed"])?;
@@ -72,11 +74,13 @@ fn replacing_the_key_file_ends_connections_with_tokens_of_the_old_key() -> Resul
 
 #[test]
 fn revoking_a_grant_disconnects_only_the_clients_that_need_it() -> Result<()> {
-    let (secure, admin) = (Secure::start("warn")?, "blue-admin");
+    let secure = Secure::start("warn")?;
+    let admin = "blue-admin";
     let on_topic = "persistent/blue/ns/orders/permissions/svc%40blue";
     secure.change(admin, "POST", on_topic, r#"["produce"]"#)?;
-    let (mut producer, mut consumer, mut other) =
-        (secure.connect("svc@blue")?, secure.connect("blue-app")?, secure.connect("blue-app")?);
+    let mut producer = secure.connect("svc@blue")?;
+    let mut consumer = secure.connect("blue-app")?;
+    let mut other = secure.connect("blue-app")?;
     producer.producer(TOPIC, 1)?;
     consumer.subscribe(TOPIC, "billing", 1, SubType::Shared)?;
     other.subscribe(TOPIC, "audit", 1, SubType::Shared)?;
@@ -100,7 +104,8 @@ fn revoking_a_grant_disconnects_only_the_clients_that_need_it() -> Result<()> {
 
 #[test]
 fn grants_on_a_deleted_topic_do_not_apply_to_its_successor() -> Result<()> {
-    let (secure, topic) = (Secure::start("warn")?, "persistent/blue/ns/orders");
+    let secure = Secure::start("warn")?;
+    let topic = "persistent/blue/ns/orders";
     secure.change("blue-admin", "PUT", topic, "")?;
     secure.change("blue-admin", "POST", &format!("{topic}/permissions/guest"), r#"["produce"]"#)?;
     secure.change("blue-admin", "DELETE", topic, "")?;

@@ -22,7 +22,8 @@ fn write_pair(dir: &Path, name: &str, issued: &Issued) -> Result<KeyPairFiles> {
 
 /// Creates a CA, writes its certificate as `NAME.pem`, and makes it issue the server's certificate.
 fn new_ca(dir: &Path, name: &str) -> Result<(Authority, PathBuf)> {
-    let (ca, path) = (Authority::new(name, SystemTime::now())?, dir.join(format!("{name}.pem")));
+    let ca = Authority::new(name, SystemTime::now())?;
+    let path = dir.join(format!("{name}.pem"));
     std::fs::write(&path, ca.cert())?;
     write_pair(dir, "server", &ca.server("server", &["127.0.0.1"])?)?;
     Ok((ca, path))
@@ -44,8 +45,8 @@ fn address(url: &str) -> Result<&str> {
 fn get(url: &str, path: &str, ca: &Path, own: Option<&KeyPairFiles>) -> Result<String> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let socket = tokio::net::TcpStream::connect(address(url)?).await?;
-        let (mut stream, mut answer) =
-            (Connector::load(ca, own, &[])?.connect("127.0.0.1", socket).await?, String::new());
+        let mut stream = Connector::load(ca, own, &[])?.connect("127.0.0.1", socket).await?;
+        let mut answer = String::new();
         stream
             .write_all(format!("GET {path} HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").as_bytes())
             .await?;
@@ -62,10 +63,8 @@ fn a_client_certificate_is_a_role_and_the_server_certificate_is_reloaded() -> Re
     let server =
         Standalone::start(&dir.path().join("data"), &[&["--config", &config], &FREE_PORTS[..]].concat())?;
     let [pulsar_tls, https] = &server.tls_urls[..] else { anyhow::bail!("{:?}", server.tls_urls) };
-    let (root, guest) = (
-        write_pair(dir.path(), "root", &ca.client("root")?)?,
-        write_pair(dir.path(), "guest", &ca.client("guest")?)?,
-    );
+    let root = write_pair(dir.path(), "root", &ca.client("root")?)?;
+    let guest = write_pair(dir.path(), "guest", &ca.client("guest")?)?;
     let lookup = "/lookup/v2/topic/persistent/public/default/t";
     says(&get(https, lookup, &ca_file, Some(&root))?, &["200 OK", pulsar_tls, https, &server.pulsar])?;
     says(&get(https, lookup, &ca_file, Some(&guest))?, &["403 Forbidden"])?;
@@ -111,7 +110,8 @@ fn half_sent_handshakes_block_nobody_and_time_out() -> Result<()> {
 #[test]
 fn a_public_address_needs_tls_and_authentication_without_plain_ports() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (data, _) = (dir.path().join("data"), new_ca(dir.path(), "ca")?);
+    let data = dir.path().join("data");
+    new_ca(dir.path(), "ca")?;
     let config = tls_config(dir.path())?;
     let public =
         [&["--config", &config, "--bind", "0.0.0.0", "--advertised-host", "127.0.0.1"], &FREE_PORTS[..]]

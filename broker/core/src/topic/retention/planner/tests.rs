@@ -177,9 +177,13 @@ fn random_walks_expire_all_that_is_old_and_nothing_that_is_young() {
         let mut rng = Rng::seeded(seed);
         let ttl = 2 * SECOND + rng.below(30 * SECOND);
         let rules = BacklogRules { ttl_ms: Some(ttl), ..rules() };
-        let (mut stamps, mut floor, mut now) = (Vec::<u64>::new(), 0usize, SECOND);
-        let (mut life, mut pending) = (Planner::new(), Vec::<Action>::new());
-        let (mut calls, mut sought) = (0, 0);
+        let mut stamps = Vec::<u64>::new();
+        let mut floor = 0usize;
+        let mut now = SECOND;
+        let mut life = Planner::new();
+        let mut pending = Vec::<Action>::new();
+        let mut calls = 0;
+        let mut sought = 0;
         for _ in 0..400 {
             now += rng.below(SECOND);
             match rng.below(10) {

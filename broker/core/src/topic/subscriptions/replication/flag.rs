@@ -47,8 +47,10 @@ pub(in crate::topic) fn set(
         return reply
             .send(Err(TopicError::NotAllowed("only a durable subscription can be replicated".to_owned())));
     };
-    (sub.replicated, sub.idle) = (is_on, IdleTime::default());
-    let (properties, cursors) = (added_to(sub.properties.clone(), sub), subs.cursor_log());
+    sub.replicated = is_on;
+    sub.idle = IdleTime::default();
+    let properties = added_to(sub.properties.clone(), sub);
+    let cursors = subs.cursor_log();
     topic.spawn(format!("replication of {name}"), async move {
         reply.send(
             cursors.update_properties(cursor, properties).await.map_err(|error| TopicError::storage(&error)),

@@ -74,7 +74,8 @@ impl Report {
         if floor > self.floor {
             let number = passed.map(|snapshot| snapshot.number);
             self.behind = self.behind.filter(|(_, known)| *known == number).or(Some((now, number)));
-            (self.floor, self.moved_at) = (floor, now);
+            self.floor = floor;
+            self.moved_at = now;
         }
         if floor >= end {
             // The next snapshot is exact. A second report of this position could undo a seek in the other cluster.
@@ -106,7 +107,8 @@ fn read(
     then: impl FnOnce(&mut Subscriptions, &TopicState, &[ReadEntry]) + Send + 'static,
 ) {
     resume.run(move |subs, topic| {
-        let (from, resume) = (topic.log.clamp(from), subs.resume.clone());
+        let from = topic.log.clamp(from);
+        let resume = subs.resume.clone();
         let outcome = topic.log.read(from, READ_LIMIT, ReadClass::CatchUp);
         topic.after_read(outcome, move |entries| {
             resume.run(|subs, topic| then(subs, topic, &entries.unwrap_or_default()));
@@ -122,7 +124,9 @@ pub(super) fn report(subs: &mut Subscriptions, topic: &TopicState) {
         reports.retain(|key, _| subs.by_name.values().any(|sub| sub.incarnation == *key));
     }
     for sub in subs.by_name.values().filter(|sub| sub.replicated) {
-        let (key, floor, now) = (sub.incarnation, sub.floor(topic), topic.mono());
+        let key = sub.incarnation;
+        let floor = sub.floor(topic);
+        let now = topic.mono();
         if sub.fenced || !sub.is_consumed_here {
             reports.remove(&key);
             continue;
@@ -146,7 +150,8 @@ pub(super) fn report(subs: &mut Subscriptions, topic: &TopicState) {
         match report.observe(floor, passed, topic.log.end(), now) {
             Some(due) if due <= now => {
                 report.scanned = passed.map_or(report.scanned, |snapshot| report.scanned.max(snapshot.start));
-                (report.behind, report.scanning_to) = (None, Some(floor));
+                report.behind = None;
+                report.scanning_to = Some(floor);
                 scan(&subs.resume, key, report.scanned, floor);
             }
             due => replication.wake = replication.wake.into_iter().chain(due).min(),
@@ -172,7 +177,8 @@ fn scan(resume: &Resume<Subscriptions>, key: u64, from: Position, floor: Positio
         }
         report.frontier.retain(|cluster, _| replication.links.contains_key(cluster));
         report.frontier.insert(own_cluster(topic).to_owned(), own_position(topic, floor));
-        (report.scanned, report.scanning_to) = (floor, None);
+        report.scanned = floor;
+        report.scanning_to = None;
         report.unsent = replication.links.keys().cloned().collect();
     });
 }

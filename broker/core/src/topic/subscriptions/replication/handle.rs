@@ -73,7 +73,9 @@ impl Replicator {
 
     /// How to reach the other cluster. The REST API makes the same checks, but not atomically with its changes.
     pub fn endpoint(&self) -> Result<Endpoint, Stall> {
-        let (namespaces, target, tenant) = (&self.context.namespaces, self.target(), self.topic.tenant());
+        let namespaces = &self.context.namespaces;
+        let target = self.target();
+        let tenant = self.topic.tenant();
         let stored = namespaces.clusters().names().to_stored(target);
         let is_allowed = namespaces.tenant(tenant).is_some_and(|it| it.allowed_clusters.contains(&stored));
         let endpoint = match namespaces.clusters().remote().get(target) {
@@ -118,7 +120,8 @@ impl Replicator {
 
     /// Starts to read at the first unconfirmed entry. `address` is that of the other cluster's broker.
     pub async fn attach(&self, address: String, budget: FeedBudget) -> Result<Attachment, TopicError> {
-        let (replicator, feed) = (self.clone(), Feed::new(self.context.next_id(), address, budget));
+        let replicator = self.clone();
+        let feed = Feed::new(self.context.next_id(), address, budget);
         let (reply, attached) = Reply::channel();
         self.resume.run(move |subs, topic| {
             let key = join(subs, topic, &replicator.target, &feed).ok_or(TopicError::NotReady);
@@ -177,13 +180,15 @@ impl Attachment {
     /// once, and in order.
     pub fn confirm(&self, progress: Progress) {
         let Some(last) = progress.last else { return };
-        let (key, target) = (self.key, self.replicator.target.clone());
+        let key = self.key;
+        let target = self.replicator.target.clone();
         self.feed.release(&progress);
         self.replicator.resume.run(move |subs, topic| {
             let Some(sub) = subs.by_consumer.get(&key).and_then(|name| subs.by_name.get_mut(name)) else {
                 return;
             };
-            let (old_floor, now) = (sub.acks.floor(), topic.now());
+            let old_floor = sub.acks.floor();
+            let now = topic.now();
             sub.acks.ack_cumulative(last, None, &topic.log);
             sub.count_acks(Some(key), progress.messages, now);
             sub.add_permits(key, u32::try_from(progress.messages).unwrap_or(u32::MAX), now.wall_ms);

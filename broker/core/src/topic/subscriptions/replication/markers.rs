@@ -79,7 +79,8 @@ fn advance(
     }
     let image =
         CursorImage { replicated: true, ..attach::new_cursor(topic, topic.positions(true).clamp(below)) };
-    let (subscription, from) = (name.clone(), from.to_owned());
+    let subscription = name.clone();
+    let from = from.to_owned();
     // This may share a creation that is in progress at an earlier position.
     let created: Reply<()> = subs.resume.reply(move |subs, topic, created| match created {
         Ok(()) if topic.closing => {}
@@ -95,7 +96,8 @@ fn advance(
 pub(in crate::topic) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState) {
     let Some(replication) = &mut subs.replication else { return };
     let replicated = || subs.by_name.values().filter(|sub| sub.replicated);
-    let (end, links) = (topic.log.end(), &replication.links);
+    let end = topic.log.end();
+    let links = &replication.links;
     let is_connected = !links.is_empty() && links.values().all(|link| link.connection.is_ok());
     replication.wake = None;
     if let Some(lowest) = replicated().map(|sub| sub.floor(topic)).min().filter(|_| is_connected) {

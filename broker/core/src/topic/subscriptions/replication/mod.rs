@@ -158,7 +158,8 @@ fn then_reconcile(subs: &Subscriptions) -> Reply<()> {
 
 fn create_cursor(subs: &mut Subscriptions, topic: &mut TopicState, name: SubscriptionName) {
     let start = subs.by_name.get(LOST_CURSORS).map_or(topic.log.end(), |marker| marker.floor(topic));
-    let (image, created) = (attach::new_cursor(topic, start), then_reconcile(subs));
+    let image = attach::new_cursor(topic, start);
+    let created = then_reconcile(subs);
     attach::create(subs, topic, name, image, created);
 }
 
@@ -174,7 +175,9 @@ fn surplus_cursors(subs: &Subscriptions, targets: &[String]) -> Vec<Subscription
 /// Deletes the cursors of clusters that the policy no longer names. It reads the policy again first, because
 /// this broker's copy may be older than the one under which the topic's previous owner created them.
 fn remove_surplus(subs: &Subscriptions, topic: &TopicState) -> DropGuard {
-    let (context, name, resume) = (topic.context.clone(), topic.name.clone(), subs.resume.clone());
+    let context = topic.context.clone();
+    let name = topic.name.clone();
+    let resume = subs.resume.clone();
     topic.spawn_guarded(format!("remove replicators of {name}"), async move {
         while context.namespaces.clusters().reload(name.namespace(), Some(&name)).await.is_err() {
             tokio::time::sleep(RETRY).await;

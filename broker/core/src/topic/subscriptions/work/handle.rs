@@ -100,7 +100,8 @@ impl<P: WorkProtocol> WorkQueue<P> {
     ) -> Result<Self, TopicError> {
         let address = Address(Arc::new((topic.resume(TopicMessage::Subscriptions), name)));
         let this = Self { topic: topic.clone(), address: address.clone(), consumer, protocol: PhantomData };
-        let ((reply, opened), handle) = (Reply::channel(), topic.clone());
+        let (reply, opened) = Reply::channel();
+        let handle = topic.clone();
         this.address.0.0.run(move |subs, topic| {
             let is_free = |sub: &&mut Subscription| sub.work.is_none() && !sub.fenced && !topic.closing;
             let Some(sub) = subs.by_name.get_mut(&address.0.1).filter(is_free) else { return };
@@ -165,7 +166,9 @@ impl<P: WorkProtocol> Drop for WorkQueue<P> {
 /// The counts of a subscription, also while its queue is closed. `ready` includes delayed entries.
 /// A batch between acknowledged entries counts as one message until the queue has seen it.
 pub(in crate::topic) fn count(sub: &mut Subscription, topic: &mut TopicState, reply: Reply<Stats>) {
-    let (mut stats, mut batches, mut ignored) = (Stats::default(), BTreeMap::new(), 0);
+    let mut stats = Stats::default();
+    let mut batches = BTreeMap::new();
+    let mut ignored = 0;
     if let Some(work) = &mut sub.work {
         stats = work.stats();
         let source = work.source();

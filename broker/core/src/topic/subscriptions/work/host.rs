@@ -68,7 +68,8 @@ impl<P: WorkProtocol> Work<P> {
         consumer: Option<ConsumerKey>,
         (mut queue, loader): (Queue<P::Sink>, Loader<P>),
     ) -> Self {
-        let (floor, mut source) = (sub.acks.floor(), Source::new(consumer, sub.acks.floor()));
+        let floor = sub.acks.floor();
+        let mut source = Source::new(consumer, sub.acks.floor());
         for (index, place, record) in sub.journal.rows(&sub.acks) {
             source.places.insert(place.position, index - u64::from(place.nth), place.batch_size);
             queue.restore(index, record);
@@ -181,7 +182,8 @@ impl<P: WorkProtocol> Work<P> {
 
     /// The ready messages are read only if others must stay.
     fn purge(&mut self, Turn { sub, topic, durable, .. }: &mut Turn<'_>) {
-        let (stats, old_floor) = (self.queue.stats(), sub.acks.floor());
+        let stats = self.queue.stats();
+        let old_floor = sub.acks.floor();
         self.queue.purge(bounds::stable(topic));
         if stats.held + stats.dying == 0 && sub.acks.advance_floor(topic.stable_end(), &topic.log) {
             acks::after_change(sub, durable, topic, old_floor, topic.now());
@@ -214,14 +216,17 @@ impl<P: WorkProtocol> Work<P> {
     }
 
     fn advance_scanned(&mut self, turn: &mut Turn<'_>, delivery: &mut Delivery, now: Now) -> Need {
-        let ((unscanned, is_inexact), queue) = (self.source.unscanned(turn), &mut self.queue);
-        let (Turn { sub, topic, .. }, has_demand) = (turn, queue.consumers.has_demand());
-        (queue.supply.unscanned, queue.supply.is_inexact) = (unscanned, is_inexact || queue.is_restoring());
+        let (unscanned, is_inexact) = self.source.unscanned(turn);
+        let queue = &mut self.queue;
+        let Turn { sub, topic, .. } = turn;
+        let has_demand = queue.consumers.has_demand();
+        queue.supply.is_inexact = is_inexact || queue.is_restoring();
+        queue.supply.unscanned = unscanned;
         let is_empty = queue.stats().ready == 0;
         let allowance =
             if has_demand && !is_empty { delivery.allowance(sub, topic) } else { Some(Amount::UNLIMITED) };
-        (queue.supply.horizon, queue.supply.is_paused) =
-            (Some(sub.journal.safe_horizon), allowance.is_none());
+        queue.supply.horizon = Some(sub.journal.safe_horizon);
+        queue.supply.is_paused = allowance.is_none();
         let mut sent = Amount::default();
         let need = queue.advance(now.wall_ms, &mut |bytes| {
             sent = Amount { messages: sent.messages + 1, bytes: sent.bytes + bytes as u64 };
@@ -271,7 +276,8 @@ impl<P: WorkProtocol> Work<P> {
     /// acknowledged soon, and so are never written.
     fn save(&mut self, sub: &mut Subscription, recent_ms: u64) {
         for page in std::mem::take(&mut self.queue.changes.pages) {
-            let (indexes, mut has_recent) = (page * PAGE_INDEXES..(page + 1) * PAGE_INDEXES, false);
+            let indexes = page * PAGE_INDEXES..(page + 1) * PAGE_INDEXES;
+            let mut has_recent = false;
             let rows = self.queue.records(indexes).filter_map(|(index, record, delivered_ms)| {
                 let is_recent = record.attempts == 1
                     && matches!(record.state, State::Held(_))
@@ -343,7 +349,9 @@ impl<P: WorkProtocol> Hosted for Work<P> {
     }
 
     fn run(&mut self, turn: &mut Turn<'_>, delivery: &mut Delivery, is_last: bool) -> bool {
-        let (now, prefetched, mut rounds) = (turn.topic.now(), self.source.prefetched.len(), 0);
+        let now = turn.topic.now();
+        let prefetched = self.source.prefetched.len();
+        let mut rounds = 0;
         if std::mem::take(&mut self.is_purging) {
             self.purge(turn);
         }

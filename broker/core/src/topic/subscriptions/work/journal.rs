@@ -80,10 +80,8 @@ fn from_numbers(
         2 => State::Deferred(time),
         _ => State::Dying(*REASONS.get(state as usize - 3)?),
     };
-    let (index, position) = (
-        page.checked_mul(PAGE_INDEXES)?.checked_add(offset)?,
-        Position::new(LedgerId(ledger), EntryId(entry)),
-    );
+    let index = page.checked_mul(PAGE_INDEXES)?.checked_add(offset)?;
+    let position = Position::new(LedgerId(ledger), EntryId(entry));
     let place = Place { position, nth: nth as u32, batch_size: size.try_into().ok()? };
     let record = Record { attempts: attempts.try_into().ok()?, state };
     (nth < size && nth <= index && attempts > 0).then_some((index, place, record))
@@ -160,7 +158,8 @@ pub(super) fn write(
     topic: &TopicState,
 ) {
     let journal = &mut sub.journal;
-    let (mut pages, horizon) = (std::mem::take(&mut journal.unwritten), journal.horizon().unwrap_or(0));
+    let mut pages = std::mem::take(&mut journal.unwritten);
+    let horizon = journal.horizon().unwrap_or(0);
     let Some(cursor) = sub.cursor.filter(|_| journal.may_store(topic)) else {
         journal.receipts.drain(..).for_each(|it| it.send(Ok(())));
         return journal.safe_horizon = horizon;
@@ -169,7 +168,9 @@ pub(super) fn write(
         pages = journal.pages.keys().copied().collect();
     }
     journal.writes += 1;
-    let (resume, name, incarnation) = (resume.clone(), sub.name.clone(), sub.incarnation);
+    let resume = resume.clone();
+    let name = sub.name.clone();
+    let incarnation = sub.incarnation;
     let receipts = std::mem::take(&mut journal.receipts);
     let done = move |result: Result<(), WriteError>| {
         receipts.into_iter().filter(|_| result.is_ok()).for_each(|it| it.send(Ok(())));
@@ -212,8 +213,8 @@ mod tests {
         for (state, code, time) in
             states.into_iter().chain((3..).zip(REASONS).map(|(code, it)| (State::Dying(it), code, 0)))
         {
-            let (row, bytes) =
-                ((517, place, Record { attempts: 4, state }), [1, 5, 7, 8, 1, 3, 4, code, time]);
+            let row = (517, place, Record { attempts: 4, state });
+            let bytes = [1, 5, 7, 8, 1, 3, 4, code, time];
             journal.set_rows(2, [row].into_iter());
             assert_eq!((&journal.pages[&2][..], rows_of(2, &bytes)), (&bytes[..], vec![row]));
         }

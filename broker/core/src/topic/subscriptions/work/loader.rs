@@ -76,7 +76,8 @@ impl<P: WorkProtocol> Decoder<P> {
     }
 
     fn split(&self, mut read: Assembled, end: (usize, Option<(u64, Position)>)) -> Decoded<Content<P>> {
-        let (mut counts, mut messages) = (Vec::with_capacity(end.0), Vec::with_capacity(end.0));
+        let mut counts = Vec::with_capacity(end.0);
+        let mut messages = Vec::with_capacity(end.0);
         read.entries.retain(|entry| {
             let before = messages.len();
             let split = self.protocol.split(entry, &mut messages).and_then(|()| {
@@ -118,7 +119,9 @@ impl<P: WorkProtocol> Loader<P> {
     }
 
     pub(super) fn load(&mut self, turn: &mut Turn<'_>, source: &Source, queue: &mut Queue<P::Sink>) {
-        let (mut wanted, mut positions, mut seen) = (queue.wanted(), Vec::new(), BTreeSet::new());
+        let mut wanted = queue.wanted();
+        let mut positions = Vec::new();
+        let mut seen = BTreeSet::new();
         wanted.retain(|index| {
             let position = source.places.place(*index).map(|place| place.position);
             let stored = position.filter(|at| !turn.sub.acks.is_acked(*at) && turn.topic.log.holds(*at));
@@ -256,7 +259,8 @@ fn insert<P: WorkProtocol>(
     queue: &mut Queue<P::Sink>,
     decoded: Decoded<Content<P>>,
 ) {
-    let (Decoded { read, counts, messages, end }, Turn { sub, topic, .. }) = (decoded, turn);
+    let Decoded { read, counts, messages, end } = decoded;
+    let Turn { sub, topic, .. } = turn;
     let mut redelivery_counts = BTreeMap::new();
     for _ in 0..end.0 {
         if source.prefetched.front().is_none_or(|it| read.rest.is_some_and(|(_, at)| at == it.read.position))
@@ -272,7 +276,9 @@ fn insert<P: WorkProtocol>(
     read.chunks.into_iter().for_each(|chunk| source.add_chunk(chunk));
     let mut messages = messages.into_iter();
     for (entry, count) in read.entries.iter().zip(counts) {
-        let (position, indexes, batch_size) = (entry.position, entry.indexes(), entry.entry.header.messages);
+        let position = entry.position;
+        let indexes = entry.indexes();
+        let batch_size = entry.entry.header.messages;
         source.scanned_ms = source.scanned_ms.max(entry.entry.header.timestamp_ms);
         source.places.insert(position, indexes.start, batch_size);
         // The indexes that have no message must not keep the entry unacknowledged.

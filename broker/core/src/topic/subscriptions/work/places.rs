@@ -68,7 +68,8 @@ impl Places {
 
     pub(super) fn place(&self, index: u64) -> Option<Place> {
         let (first, run) = self.by_index.range(..=index).next_back()?;
-        let (entry, nth) = ((index - first) / run.batch_size, (index - first) % run.batch_size);
+        let entry = (index - first) / run.batch_size;
+        let nth = (index - first) % run.batch_size;
         (entry < run.entries).then(|| Place {
             position: run.nth(entry),
             nth: nth as u32,
@@ -109,7 +110,8 @@ mod tests {
 
     #[test]
     fn entries_are_found_in_whichever_order_they_arrive() {
-        let (sizes, mut places) = ([2, 2, 1, 3, 2, 2, 2], Places::default());
+        let sizes = [2, 2, 1, 3, 2, 2, 2];
+        let mut places = Places::default();
         let at = |entry: usize| Position::new(LedgerId(entry as u64 / 6), EntryId(entry as u64 % 6));
         let first = |entry: usize| u64::from(sizes[..entry].iter().sum::<u32>());
         for entry in [0, 1, 4, 5, 6, 3, 2] {

@@ -75,7 +75,8 @@ fn range(members: usize, by_subscribers: &BTreeMap<Vec<usize>, Topics>) -> Vec<P
     let mut result = vec![Partitions::new(); members];
     for (subscribers, topics) in by_subscribers {
         for (&id, &count) in topics {
-            let (each, extra) = (count as usize / subscribers.len(), count as usize % subscribers.len());
+            let each = count as usize / subscribers.len();
+            let extra = count as usize % subscribers.len();
             let mut partitions = (0..count as i32).map(|index| (id, index));
             for (rank, member) in subscribers.iter().enumerate() {
                 result[*member].extend(partitions.by_ref().take(each + usize::from(rank < extra)));
@@ -175,7 +176,8 @@ impl Pool {
 
     /// Moves partitions from the most to the least loaded subscribers, and returns their number.
     fn balance(&mut self, loads: &mut [usize]) -> usize {
-        let (mut by_load, mut moves) = (self.by_load(loads), 0);
+        let mut by_load = self.by_load(loads);
+        let mut moves = 0;
         while let Some((load, member)) = by_load.pop_last() {
             if by_load.first().is_none_or(|(lowest, _)| load <= lowest + 1) {
                 break;

@@ -130,7 +130,8 @@ impl Classic {
                 reply.skip_assignment = join.version >= 9;
                 if !reply.skip_assignment {
                     // An older client would compute an assignment that nobody receives, so it acts as a follower.
-                    (reply.group.leader, reply.members) = (known_leader, Vec::new());
+                    reply.group.leader = known_leader;
+                    reply.members = Vec::new();
                 }
             }
             step.replies.push((ticket, Ok(reply)));
@@ -147,7 +148,8 @@ impl Classic {
 
     /// Checks a join, and returns the id of the member that it updates or replaces.
     fn admit(&mut self, join: &Join, step: &Step<'_>) -> GroupResult<Option<String>> {
-        let (id, instance_id) = (&join.row.identity.id, join.row.identity.instance_id.as_deref());
+        let id = &join.row.identity.id;
+        let instance_id = join.row.identity.instance_id.as_deref();
         let has_same_type = self.members.is_empty() || join.protocol_type == self.row.protocol_type;
         let has_common_protocol = join.row.protocols.iter().any(|it| members::all_support(&self.members, it));
         if join.protocol_type.is_empty() || !has_same_type || !has_common_protocol {
@@ -214,7 +216,8 @@ impl Classic {
 
     fn try_complete_join(&mut self, step: &mut Step<'_>) {
         let Phase::Joining { since, is_initial } = self.phase else { return };
-        let (now, timeout) = (step.now, members::rebalance_timeout(&self.members));
+        let now = step.now;
+        let timeout = members::rebalance_timeout(&self.members);
         let is_delayed = is_initial && now < since + INITIAL_DELAY_MAX;
         let is_ready =
             |it: &Member| it.joining.is_some() && (!is_delayed || now >= it.last_seen + INITIAL_DELAY);
@@ -238,7 +241,8 @@ impl Classic {
         let mut joined = Vec::new();
         for (id, member) in &mut self.members {
             if let Some(ticket) = member.joining.take() {
-                (member.last_seen, member.sync_deadline) = (now, Some(now + timeout));
+                member.last_seen = now;
+                member.sync_deadline = Some(now + timeout);
                 joined.push((ticket, id.clone()));
             }
         }
@@ -279,7 +283,8 @@ impl Classic {
             for member in self.members.values_mut() {
                 let Some(ticket) = member.syncing.take() else { continue };
                 member.last_seen = step.now;
-                let (group, assignment) = (self.row.clone(), member.row.assignment.clone());
+                let group = self.row.clone();
+                let assignment = member.row.assignment.clone();
                 step.replies.push((ticket, Ok(Reply { group, assignment, ..Reply::default() })));
             }
         }
@@ -300,7 +305,8 @@ impl Classic {
                 member.store(step);
             }
         }
-        (self.phase, self.row.is_stable) = (Phase::Stable, true);
+        self.phase = Phase::Stable;
+        self.row.is_stable = true;
         step.put_group(&mut self.row);
         Ok(())
     }

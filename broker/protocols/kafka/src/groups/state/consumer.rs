@@ -103,7 +103,8 @@ impl Consumer {
 
     /// The member that a heartbeat updates or replaces.
     fn identify(&self, beat: &Heartbeat) -> GroupResult<Option<&Member>> {
-        let (id, instance_id) = (&beat.identity.id, beat.identity.instance_id.as_deref());
+        let id = &beat.identity.id;
+        let instance_id = beat.identity.instance_id.as_deref();
         if beat.epoch != JOIN_EPOCH {
             let member = self.find(id, instance_id)?;
             member.check_heartbeat(beat.epoch, beat.owned.as_ref())?;
@@ -147,17 +148,22 @@ impl Consumer {
             it.settings.subscription != beat.settings.subscription
                 || it.settings.assignor != beat.settings.assignor
         });
-        let (id, mut member) = (beat.identity.id.clone(), previous.unwrap_or_default());
+        let id = beat.identity.id.clone();
+        let mut member = previous.unwrap_or_default();
         let must_store =
             beat.epoch == JOIN_EPOCH || member.settings != beat.settings || beat.classic.is_some();
-        (member.classic, member.deadline) = (beat.classic, None);
+        member.classic = beat.classic;
+        member.deadline = None;
         if beat.epoch == JOIN_EPOCH {
-            (member.identity, member.epochs) = (beat.identity, Epochs::default());
+            member.identity = beat.identity;
+            member.epochs = Epochs::default();
         }
-        (member.settings, member.last_seen) = (beat.settings, step.now);
+        member.settings = beat.settings;
+        member.last_seen = step.now;
         if let Some(topics) = beat.topics {
             needs_epoch |= member.topics != topics;
-            (member.topics, member.resolved_at) = (topics, step.now);
+            member.topics = topics;
+            member.resolved_at = step.now;
             needs_epoch |= self.share_topics(&member, step);
         }
         self.members.insert(id.clone(), member);
@@ -190,7 +196,8 @@ impl Consumer {
         for member in self.members.values_mut() {
             if member.settings.subscription == source.settings.subscription {
                 has_changed |= member.topics != source.topics;
-                (member.topics, member.resolved_at) = (source.topics.clone(), step.now);
+                member.topics = source.topics.clone();
+                member.resolved_at = step.now;
             }
         }
         has_changed
@@ -204,7 +211,8 @@ impl Consumer {
         members.sort_by(|a, b| a.identity.instance_id.cmp(&b.identity.instance_id));
         let subscribers: Vec<_> =
             members.iter().map(|it| Subscriber { topics: &it.topics, current: &it.target }).collect();
-        let (targets, mut has_changed) = (assignor.assign(&subscribers), false);
+        let targets = assignor.assign(&subscribers);
+        let mut has_changed = false;
         for (member, target) in members.into_iter().zip(targets) {
             has_changed |= member.target != target;
             member.target = target;
@@ -242,7 +250,8 @@ impl Consumer {
         let id = member.identity.id.clone();
         match self.members.get_mut(&id) {
             Some(member) if sender.epoch == STATIC_LEAVE_EPOCH => {
-                (member.epochs.current, member.last_seen) = (STATIC_LEAVE_EPOCH, step.now);
+                member.epochs.current = STATIC_LEAVE_EPOCH;
+                member.last_seen = step.now;
                 member.revoking.clear();
                 member.store(step);
             }

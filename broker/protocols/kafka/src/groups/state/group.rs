@@ -163,7 +163,8 @@ impl Group {
         } else {
             return Err("the namespace has too much group state".to_owned());
         }
-        (self.configs, self.settings) = (configs, settings);
+        self.configs = configs;
+        self.settings = settings;
         Ok(())
     }
 
@@ -469,7 +470,8 @@ impl Group {
         if self.has_members() {
             return self.expire_unsubscribed(step);
         }
-        let (now_ms, empty_since_ms) = (step.wall_ms, self.row().written_ms);
+        let now_ms = step.wall_ms;
+        let empty_since_ms = self.row().written_ms;
         let is_expired =
             |_: &NamedPartition, row: &OffsetRow| offset_expiry_ms(row, empty_since_ms) <= now_ms;
         self.offsets.delete_where(is_expired, step);

@@ -62,7 +62,8 @@ pub(super) fn upgrade(classic: &Classic, known: &KnownTopics, step: &mut Step<'_
     for (id, old) in &classic.members {
         let (names, partitions) =
             contents(&old.row, &classic.row.protocol).ok_or(ResponseError::GroupIdNotFound)?;
-        let (mut topics, mut assigned) = (Topics::new(), Partitions::new());
+        let mut topics = Topics::new();
+        let mut assigned = Partitions::new();
         for name in &names {
             topics.extend(find(name)?);
         }
@@ -120,7 +121,8 @@ pub(super) fn join(consumer: &mut Consumer, join: Join, step: &mut Step<'_>) -> 
     if !step.allows_new_rows || !is_consumer || !row.protocols.iter().any(|it| is_common(&it.name)) {
         return Err(ResponseError::InconsistentGroupProtocol);
     }
-    let (id, instance_id) = (row.identity.id.clone(), row.identity.instance_id.clone());
+    let id = row.identity.id.clone();
+    let instance_id = row.identity.instance_id.clone();
     let epoch = match consumer.find(&id, instance_id.as_deref()) {
         _ if is_new && instance_id.is_none() && version >= 4 => return Err(ResponseError::MemberIdRequired),
         Ok(Member { classic: None, .. }) => return Err(ResponseError::UnknownMemberId),
@@ -132,7 +134,8 @@ pub(super) fn join(consumer: &mut Consumer, join: Join, step: &mut Step<'_>) -> 
         Err(_) => JOIN_EPOCH,
     };
     let Resolved { subscription, topics, owned } = resolved.ok_or(ResponseError::RebalanceInProgress)?;
-    let (mut answer, timeout) = (reply(&row, epoch), millis(row.rebalance_timeout_ms));
+    let mut answer = reply(&row, epoch);
+    let timeout = millis(row.rebalance_timeout_ms);
     let beat = Heartbeat {
         identity: row.identity.clone(),
         epoch,

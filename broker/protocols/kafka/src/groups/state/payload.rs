@@ -28,7 +28,8 @@ fn names<'a>(bytes: &mut &'a [u8]) -> Option<HashSet<&'a str>> {
 fn partitions<'a>(bytes: &mut &'a [u8]) -> Option<NamedPartitions<'a>> {
     let mut topics = Vec::new();
     for _ in 0..bytes.try_get_u32().ok()? {
-        let (topic, mut partitions) = (string(bytes)?, Vec::new());
+        let topic = string(bytes)?;
+        let mut partitions = Vec::new();
         for _ in 0..bytes.try_get_u32().ok()? {
             partitions.push(bytes.try_get_i32().ok()?);
         }

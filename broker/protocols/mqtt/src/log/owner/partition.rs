@@ -48,9 +48,11 @@ impl Partition {
         client: Arc<dyn Client>,
     ) -> Result<(Arc<Self>, LogReader), TopicError> {
         let log = Arc::new(Session::internal(core, topic.namespace()).open_indexed_log(topic, client).await?);
-        let ((rows, stored), mut reader) = (log.state().await?, log.reader().await?);
-        let (end, is_copy, clock) =
-            (reader.bounds().await?.end, topic.base_local() != TOPIC, core.clock().clone());
+        let (rows, stored) = log.state().await?;
+        let mut reader = log.reader().await?;
+        let end = reader.bounds().await?.end;
+        let is_copy = topic.base_local() != TOPIC;
+        let clock = core.clock().clone();
         let mut state = State::restore(stored, end, !is_copy).ok_or_else(|| {
             tracing::error!(code = %Code::RECORD_UNREADABLE, %topic, "cannot decode the MQTT state");
             TopicError::NotReady
@@ -62,7 +64,8 @@ impl Partition {
             rows.replay_from(end).await?;
             rows.hold_from(0).await?;
         }
-        let (reads, state) = (Reads::new(log.clone(), clock.clone()), Mutex::new(state));
+        let reads = Reads::new(log.clone(), clock.clone());
+        let state = Mutex::new(state);
         Ok((
             Arc::new(Self {
                 log,
@@ -106,7 +109,9 @@ impl Partition {
         users: &Users,
         shards_to_wake: &Changes<ShardId>,
     ) -> Option<u64> {
-        let (mut trim, mut used_at, mut announced) = (Trim::default(), self.clock.mono(), 0);
+        let mut trim = Trim::default();
+        let mut used_at = self.clock.mono();
+        let mut announced = 0;
         loop {
             let unloaded = async {
                 while reader.recent_bounds().is_some() {

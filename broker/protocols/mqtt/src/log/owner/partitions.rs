@@ -51,7 +51,8 @@ impl Partitions {
     }
 
     pub(in crate::log) async fn find_or_create(&self, topic: &TopicName) -> Result<Layout, LogError> {
-        let (namespace, create) = (topic.namespace(), Permission::Namespace(NamespaceOperation::CreateTopic));
+        let namespace = topic.namespace();
+        let create = Permission::Namespace(NamespaceOperation::CreateTopic);
         let admin = Session::internal(&self.core, namespace)
             .admin(create, &Resource::Namespace(namespace.clone()))?;
         Layout::find_or_create(admin.namespaces(), topic, admin.storage_class(topic)).await
@@ -67,7 +68,8 @@ impl Partitions {
 
     /// Loads a local partition when its log grows beyond `end`, so that its holds advance if only other protocols use it.
     pub(in crate::log) fn watch(self: &Arc<Self>, topic: TopicName, end: u64) {
-        let (this, stop) = (self.clone(), self.core.tasks().token().child_token());
+        let this = self.clone();
+        let stop = self.core.tasks().token().child_token();
         self.watched.lock().insert(topic.clone(), stop.clone().drop_guard());
         self.core.tasks().spawn("idle MQTT partition", OnFailure::Log, async move {
             stop.run_until_cancelled(this.load_after_change(&topic, end)).await;
@@ -109,8 +111,10 @@ impl Partitions {
     }
 
     fn start(self: &Arc<Self>, topic: TopicName) -> (Loading, Arc<Users>) {
-        let ((reply, loaded), users) = (oneshot::channel(), Users::new(self.core.config().idle_timeout()));
-        let (this, entry) = (self.clone(), (loaded.shared(), users.clone()));
+        let (reply, loaded) = oneshot::channel();
+        let users = Users::new(self.core.config().idle_timeout());
+        let this = self.clone();
+        let entry = (loaded.shared(), users.clone());
         self.core.tasks().spawn(format!("MQTT partition {topic}"), OnFailure::StopProcess, async move {
             let end = this
                 .core

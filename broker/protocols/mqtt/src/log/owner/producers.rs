@@ -57,7 +57,8 @@ impl Producers {
 
     pub(super) fn insert(&mut self, once: Once, time_ms: u64) {
         let Producer { used_ms, settled, stored } = self.by_id.entry(once.producer).or_default();
-        (*used_ms, *settled) = (time_ms.max(*used_ms), once.settled.max(*settled));
+        *used_ms = time_ms.max(*used_ms);
+        *settled = once.settled.max(*settled);
         if let Err(at) = stored.binary_search(&once.sequence) {
             stored.insert(at, once.sequence);
         }

@@ -54,7 +54,8 @@ impl Reads {
     /// The first index that the hold keeps. Queued messages below it are parked or dropped.
     async fn floor(&self) -> Result<u64, TopicError> {
         let name = SubscriptionName::parse(HOLD_SUBSCRIPTION).expect("a valid subscription name");
-        let (topic, known) = (self.log.leased(), self.pool.lock().floor);
+        let topic = self.log.leased();
+        let known = self.pool.lock().floor;
         let (position, _) = topic.status(name).await?;
         if let Some((_, index)) = known.filter(|(at, _)| *at == position) {
             return Ok(index);
@@ -85,7 +86,8 @@ impl Reads {
                 ..Response::at(floor)
             });
         };
-        let (mut response, mut bytes) = (Response::at(floor.min(end)), 0);
+        let mut response = Response::at(floor.min(end));
+        let mut bytes = 0;
         indexes = &indexes[indexes.partition_point(|at| *at < floor)..];
         for _ in 0..FETCH_READS_MAX {
             let Some(&first) = indexes.first().filter(|_| bytes < RESPONSE_BYTES) else { break };

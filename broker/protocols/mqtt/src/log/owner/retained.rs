@@ -72,8 +72,8 @@ impl Retained {
         let name = Arc::<str>::from(&*message.topic);
         self.bytes -= self.by_name.remove(&name).map_or(0, |old| old.size);
         if !message.payload.is_empty() {
-            let (size, expires_ms) =
-                (entry.len() + name.len() + OVERHEAD, message.expires_ms().unwrap_or(u64::MAX));
+            let size = entry.len() + name.len() + OVERHEAD;
+            let expires_ms = message.expires_ms().unwrap_or(u64::MAX);
             self.by_name
                 .insert(name.clone(), Item { stored: IndexedEntry { index, entry }, expires_ms, size });
             self.bytes += size;
@@ -92,10 +92,12 @@ impl Retained {
     }
 
     pub(super) fn page(&self, filter: &str, after: Option<&str>, now_ms: u64) -> Response {
-        let (prefix, is_exact) = (literal_prefix(filter), !has_wildcard(filter));
+        let prefix = literal_prefix(filter);
+        let is_exact = !has_wildcard(filter);
         let candidates = self.by_name.range::<str, _>((after.map_or(Included(prefix), Excluded), Unbounded));
         let in_range = |name: &str| if is_exact { name == filter } else { name.starts_with(prefix) };
-        let (mut page, mut bytes) = (Response::default(), 0);
+        let mut page = Response::default();
+        let mut bytes = 0;
         for (count, (name, item)) in (1..).zip(candidates.take_while(|(name, _)| in_range(name))) {
             if item.expires_ms > now_ms && matches(filter, name) {
                 page.entries.push(item.stored.clone());

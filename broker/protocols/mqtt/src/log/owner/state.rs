@@ -212,7 +212,8 @@ mod tests {
 
     #[test]
     fn rows_match_their_golden_bytes() {
-        let (mut state, (summary, entry)) = (State::restore(Rows::new(), 0, true).unwrap(), entry(3));
+        let mut state = State::restore(Rows::new(), 0, true).unwrap();
+        let (summary, entry) = entry(3);
         state.settle(&summary, &entry, Some(8));
         let changes = [vec![state.hold(1, (2, 3), Hold::End, 4)], state.checkpoint(0, 0)].concat();
         let golden: [(&[u8], &[u8]); 4] = [
@@ -237,7 +238,8 @@ mod tests {
 
     #[test]
     fn a_repeat_is_confirmed_only_when_its_original_is_durable() {
-        let (mut state, (summary, entry)) = (State::default(), entry(3));
+        let mut state = State::default();
+        let (summary, entry) = entry(3);
         assert_eq!(state.admit((0, 1), &summary, &entry, None), Ok(Admission::New));
         assert_eq!(state.admit((0, 1), &summary, &entry, None), Ok(Admission::InProgress));
         state.checkpoint(1, 0);
@@ -253,7 +255,9 @@ mod tests {
 
     #[test]
     fn a_former_owner_of_a_shard_cannot_append() {
-        let (mut state, old, new) = (State::default(), entry(3), entry(4));
+        let mut state = State::default();
+        let old = entry(3);
+        let new = entry(4);
         assert_eq!(state.admit((0, 2), &new.0, &new.1, None), Ok(Admission::New));
         assert_eq!(state.admit((0, 1), &old.0, &old.1, None), Ok(Admission::Fenced));
         assert_eq!(state.admit((1, 1), &old.0, &old.1, None), Ok(Admission::New));

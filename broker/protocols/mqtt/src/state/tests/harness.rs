@@ -73,10 +73,8 @@ impl World {
     }
 
     pub(super) fn connect_as(&mut self, client: Client, expiry_secs: u32) -> (Handle, bool) {
-        let (connect, now_ms) = (
-            Connect { client_id: "c".into(), expiry_secs, receive_max: 5, ..Connect::default() },
-            self.now_ms,
-        );
+        let connect = Connect { client_id: "c".into(), expiry_secs, receive_max: 5, ..Connect::default() };
+        let now_ms = self.now_ms;
         self.commit(|state| state.connect(&connect, client, now_ms)).unwrap()
     }
 
@@ -139,14 +137,16 @@ impl World {
                     grace_ms: 1000,
                 };
                 let (plans, dropped) = self.state.plan_parking(&below, &self.floors(0), limits, self.now_ms);
-                (self.plans, self.dropped) = (plans, self.dropped + dropped.messages);
+                self.plans = plans;
+                self.dropped = self.dropped + dropped.messages;
             }
             Some(plan) if plan.wanted().is_empty() || self.state.parked.is_full() => {
                 self.state.parked.finish(&plan)
             }
             Some(mut plan) => {
                 // Messages that were acknowledged since the plan was made may be trimmed.
-                let (indexes, at) = (plan.wanted(), plan.partition as usize);
+                let indexes = plan.wanted();
+                let at = plan.partition as usize;
                 let indexes = &indexes[..indexes.len().min(3)];
                 let kept = indexes.iter().filter(|index| **index >= self.held[at]);
                 let messages = kept.map(|index| self.read(plan.partition, *index)).collect();

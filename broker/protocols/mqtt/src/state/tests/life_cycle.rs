@@ -43,7 +43,8 @@ fn a_subscription_gets_the_messages_that_arrive_while_it_is_added() {
     let Need::Backlog(wanted) = world.state.sessions.named("c").unwrap().take(0, None).1 else {
         panic!("no read")
     };
-    let (fetched, session) = (world.fetch(wanted), world.state.sessions.named("c").unwrap());
+    let fetched = world.fetch(wanted);
+    let session = world.state.sessions.named("c").unwrap();
     session.fill(fetched);
     assert!(session.take(0, None).0.iter().map(|it| it.0.index).eq([1, 3]));
 }
@@ -106,7 +107,9 @@ fn a_retransmission_keeps_its_sequence_number_across_a_crash() {
 
 #[test]
 fn a_group_keeps_unacknowledged_messages_until_its_last_member_ends() {
-    let (mut world, name, member) = (World::new(), "$share/g/a", Member::default());
+    let mut world = World::new();
+    let name = "$share/g/a";
+    let member = Member::default();
     let signal = world.state.join(name, &member, 2, &[]).unwrap();
     [1, 1, 0, 1].into_iter().for_each(|qos| world.append(0, "a", qos));
     world.tail(0, 4);
@@ -115,7 +118,8 @@ fn a_group_keeps_unacknowledged_messages_until_its_last_member_ends() {
     world.crash(0);
     let signal = world.state.join(name, &member, 9, &[]).unwrap();
     let wanted = world.state.groups.named(name).unwrap().take(&signal).unwrap().1.unwrap();
-    let (fetched, group) = (world.fetch(wanted), world.state.groups.named(name).unwrap());
+    let fetched = world.fetch(wanted);
+    let group = world.state.groups.named(name).unwrap();
     group.fill(&signal, fetched);
     assert!(group.take(&signal).unwrap().0.iter().map(|it| it.1.index).eq([0, 3]));
     group.disconnect(&signal);

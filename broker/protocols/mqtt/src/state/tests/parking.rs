@@ -96,8 +96,8 @@ fn a_range_that_a_new_subscription_left_unread_is_listed_and_parked() {
     world.park();
     world.append(0, "c", 1);
     world.add_noise(0, 289);
-    let (handle, new) =
-        (world.connect(), Subscription { filter: "c".into(), qos: 1, ..Subscription::default() });
+    let handle = world.connect();
+    let new = Subscription { filter: "c".into(), qos: 1, ..Subscription::default() };
     world.state.subscribe(&handle, new, &[Some(0)], false).unwrap();
     world.state.disconnect(&handle, false, world.now_ms);
     world.park();
@@ -155,7 +155,8 @@ fn the_largest_abandoned_queue_makes_room_even_if_its_messages_are_in_flight() {
         }
         world.append(0, "small", 1);
         world.add_noise(0, 288);
-        let (handle, fetched) = (world.connect(), world.fetch(vec![(0, (1..=10).collect())]));
+        let handle = world.connect();
+        let fetched = world.fetch(vec![(0, (1..=10).collect())]);
         let session = world.state.sessions.attached(&handle).unwrap();
         session.fill(fetched);
         (0..5).for_each(|_| assert_eq!(session.take(0, None).0.len(), 1));
@@ -210,7 +211,8 @@ fn a_queue_below_the_size_limit_keeps_everything() {
 fn the_time_before_an_upgrade_does_not_count() {
     let mut world = offline(5000, 0);
     for (now_ms, expected) in [(2000, 5000), (2010, 4096)] {
-        (world.hold_ms, world.now_ms) = (Some(10), now_ms);
+        world.hold_ms = Some(10);
+        world.now_ms = now_ms;
         world.park();
         world.crash(0);
         assert_eq!(pending(&mut world, 0), expected);

@@ -29,8 +29,8 @@ impl Subscriber {
             self.outbox.push_back((id, Ack::Completed));
             return Some(());
         };
-        let (received, is_qos_1) =
-            (&mut self.received[stored.message.payload[0] as usize], stored.message.qos == 1);
+        let received = &mut self.received[stored.message.payload[0] as usize];
+        let is_qos_1 = stored.message.qos == 1;
         if if is_qos_1 { received.last() < Some(&stored.index) } else { self.unreleased.insert(id) } {
             received.push(stored.index);
         }
@@ -59,10 +59,8 @@ impl Subscriber {
                 world.state.with_flows(handle, |session| session.fill(fetched)).unwrap();
             }
             Need::Retransmission(flight) => {
-                let (id, stored) = (
-                    flight.id as u16,
-                    (!flight.is_released).then(|| world.read(flight.partition, flight.index)),
-                );
+                let id = flight.id as u16;
+                let stored = (!flight.is_released).then(|| world.read(flight.partition, flight.index));
                 world
                     .state
                     .with_flows(handle, |session| session.outbound.retransmit(id, stored.is_some()))
@@ -79,7 +77,9 @@ impl Subscriber {
 
 /// Returns the most messages that were parked at a time. `noise` is the length of the runs of other messages.
 fn run(seed: u64, backlog: usize, steps: usize, noise: usize) -> usize {
-    let (mut rng, mut world, mut client) = (Rng::seeded(seed), World::new(), Subscriber::default());
+    let mut rng = Rng::seeded(seed);
+    let mut world = World::new();
+    let mut client = Subscriber::default();
     let mut handle = world.connect();
     world.subscribe(&handle);
     let append = |world: &mut World, rng: &mut Rng| {
@@ -134,12 +134,15 @@ fn run(seed: u64, backlog: usize, steps: usize, noise: usize) -> usize {
 
 #[test]
 fn a_backlog_keeps_the_order_across_partitions() {
-    let (mut rng, mut world, mut client) = (Rng::seeded(1), World::new(), Subscriber::default());
+    let mut rng = Rng::seeded(1);
+    let mut world = World::new();
+    let mut client = Subscriber::default();
     let handle = world.connect();
     world.subscribe(&handle);
     let mut expected = Vec::new();
     for _ in 0..9000 {
-        let (partition, is_match) = (usize::from(rng.below(5) == 0), rng.below(4) > 0);
+        let partition = usize::from(rng.below(5) == 0);
+        let is_match = rng.below(4) > 0;
         expected.extend(is_match.then_some((partition, world.ends()[partition])));
         world.append_after(
             partition,
@@ -175,7 +178,8 @@ fn a_backlog_beyond_the_bitmap_is_complete() {
 
 #[test]
 fn the_trie_agrees_with_plain_matching() {
-    let (mut rng, mut trie) = (Rng::seeded(1), Trie::default());
+    let mut rng = Rng::seeded(1);
+    let mut trie = Trie::default();
     let mut path = |choices| {
         (0..=rng.below(3))
             .map(|_| ["a", "$b", "", "+", "#"][rng.below(choices) as usize])
@@ -185,7 +189,8 @@ fn the_trie_agrees_with_plain_matching() {
     let filters: Vec<_> = (0..200).map(|key| (key, path(5))).filter(|it| is_valid_filter(&it.1)).collect();
     filters.iter().for_each(|(key, filter)| trie.insert(filter, *key, ()));
     for _ in 0..200 {
-        let (name, mut found) = (path(3), Vec::new());
+        let name = path(3);
+        let mut found = Vec::new();
         trie.find(&name, &mut found);
         assert!(
             found.iter().map(|it| it.0).eq(filters.iter().filter(|it| matches(&it.1, &name)).map(|it| it.0)),

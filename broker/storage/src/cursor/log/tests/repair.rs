@@ -24,14 +24,17 @@ impl World {
 
     /// Moves ensemble slot 0 of every closed ledger, with its entries, to the spare bookie.
     async fn move_to_spare(&self) {
-        let (spare, bookies) = (self.spare(), &self.bookies);
+        let spare = self.spare();
+        let bookies = &self.bookies;
         rewrite(&self.store.inner, |ledger| {
             let old = ledger.fragments[0].ensemble[0].replace(spare.clone()).unwrap();
-            let (id, last) = (ledger.id, ledger.last.unwrap().0);
+            let id = ledger.id;
+            let last = ledger.last.unwrap().0;
             let entries = bookies.with_store(&old.id, |s| {
                 (0..=last).filter_map(|e| s.entry(id, EntryId(e)).cloned()).collect::<Vec<_>>()
             });
-            let (entries, term) = (entries.unwrap(), ledger.term);
+            let entries = entries.unwrap();
+            let term = ledger.term;
             let add = Add { ledger: id, term, lac: None, lafr: None, attributes: None, entries };
             bookies.with_store(&spare.id, |s| s.add(&spare, add)).unwrap().unwrap();
         })
@@ -104,7 +107,8 @@ async fn a_ledger_that_moves_while_the_log_is_opened_is_found() {
     // Open the log once, only to close the crashed owner's ledger.
     world.open().await.1.stop();
     let old: Vec<_> = world.bookies.refs()[..3].to_vec();
-    let (tasks, deps) = (TaskGroup::new(), world.deps());
+    let tasks = TaskGroup::new();
+    let deps = world.deps();
     let bundle = bundle();
     let opening = CursorLog::open(Deps { tasks: tasks.clone(), ..deps }, &bundle);
     old.iter().for_each(|b| world.bookies.faults(&b.id, |f| f.down = true));

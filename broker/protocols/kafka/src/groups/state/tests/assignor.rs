@@ -12,7 +12,8 @@ fn assign(assignor: Assignor, topics: &[Topics], current: &[Partitions]) -> Vec<
 
 #[test]
 fn every_partition_goes_to_one_subscriber_and_the_result_is_stable() {
-    let (mut rng, mut current) = (Rng::seeded(1), Vec::new());
+    let mut rng = Rng::seeded(1);
+    let mut current = Vec::new();
     for assignor in [Assignor::Uniform, Assignor::Range].repeat(200) {
         let all: Topics = (0..4).map(|id| (Uuid::from_u128(id), 1 + rng.below(9) as u32)).collect();
         let topics: Vec<Topics> = (0..rng.below(6))
@@ -40,7 +41,8 @@ fn every_partition_goes_to_one_subscriber_and_the_result_is_stable() {
 
 #[test]
 fn uniform_moves_partitions_only_to_a_new_member_and_range_pairs_them() {
-    let (all, mut current) = (Topics::from([(Uuid::nil(), 13), (Uuid::max(), 13)]), Vec::new());
+    let all = Topics::from([(Uuid::nil(), 13), (Uuid::max(), 13)]);
+    let mut current = Vec::new();
     for members in 1..10 {
         let topics = vec![all.clone(); members];
         let next = assign(Assignor::Uniform, &topics, &current);

@@ -40,7 +40,8 @@ fn a_stable_group_continues_on_a_new_coordinator() {
     h.reload();
     h.pass(9);
     assert_eq!([h.heartbeat("a", 1), h.heartbeat("a", 0)], [Ok(()), Err(IllegalGeneration)]);
-    let (joined, synced) = (h.join(rejoin("b")), h.sync("b", 1, &[]));
+    let joined = h.join(rejoin("b"));
+    let synced = h.sync("b", 1, &[]);
     assert_eq!((h.reply(joined).unwrap().group.epoch, h.reply(synced).unwrap().assignment), (1, "B".into()));
 }
 
@@ -79,7 +80,8 @@ fn a_restarted_static_member_keeps_its_assignment_and_fences_its_predecessor() {
 
 #[test]
 fn a_static_member_that_restarts_with_other_topics_causes_a_rebalance() {
-    let (mut h, mut restarted) = (stable("a@x"), join("a2@x"));
+    let mut h = stable("a@x");
+    let mut restarted = join("a2@x");
     restarted.row.protocols[0].metadata = "\0\0\0\0\0\x01\0\x01u".into();
     h.join(restarted).unwrap();
     assert_eq!(h.heartbeat("b", 1), Err(RebalanceInProgress));

@@ -17,7 +17,8 @@ fn assert_golden<T: prost::Message + Default + PartialEq + Debug>(row: T, hex: &
 
 #[test]
 fn keys_match_their_golden_bytes() {
-    let (partition, id) = (("t".to_owned(), 7), TransactionId { coordinator: 1, number: 2 });
+    let partition = ("t".to_owned(), 7);
+    let id = TransactionId { coordinator: 1, number: 2 };
     for (key, golden) in [
         (Key::Group, "\0\x01g\0"),
         (Key::Member("m"), "\0\x01g\x01m"),
@@ -35,7 +36,9 @@ fn keys_match_their_golden_bytes() {
 
 #[test]
 fn values_match_their_golden_bytes() {
-    let (protocol_type, protocol, leader) = ("a".into(), "b".into(), "c".into());
+    let protocol_type = "a".into();
+    let protocol = "b".into();
+    let leader = "c".into();
     let group = GroupRow {
         is_share: false,
         uses_consumer_protocol: true,
@@ -98,7 +101,9 @@ fn corrupt_rows_and_payloads_do_not_panic() {
     let assignment = b"\0\x03\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\x04\0\0\0\x05";
     assert_eq!(payload::assigned_partitions(assignment), Some(vec![("t", vec![4, 5])]));
     assert!((0..assignment.len()).all(|end| payload::assigned_partitions(&assignment[..end]).is_none()));
-    let (mut classic, mut consumer, mut rng) = (Harness::default(), Harness::default(), Rng::seeded(1));
+    let mut classic = Harness::default();
+    let mut consumer = Harness::default();
+    let mut rng = Rng::seeded(1);
     classic.join(join("a")).unwrap();
     consumer.send(beat("a", 0, &[])).unwrap();
     let mut corrupt = |bytes: &[u8]| -> bytes::Bytes {

@@ -72,7 +72,8 @@ pub(super) struct Harness {
 
 impl Harness {
     pub(super) fn run<T>(&mut self, event: impl FnOnce(&mut Group, &mut Step<'_>) -> T) -> T {
-        let (now, wall_ms) = (self.now, 1 + self.now.as_millis() as u64);
+        let now = self.now;
+        let wall_ms = 1 + self.now.as_millis() as u64;
         let mut step = Step {
             group: "g",
             now,

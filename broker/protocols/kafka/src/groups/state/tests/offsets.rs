@@ -85,7 +85,8 @@ fn members_protect_a_group_and_its_offsets_from_tools() {
 #[test]
 fn a_stable_group_keeps_only_the_old_offsets_of_its_topics() {
     for (metadata, kept) in [("\0\0\0\0\0\x01\0\x01t", 2), ("\0\0\0\0\0\x01\0\x01u", 0), ("malformed", 2)] {
-        let (mut h, mut member) = (Harness::default(), join("a"));
+        let mut h = Harness::default();
+        let mut member = join("a");
         h.commit(sender("", -1), None, 1).unwrap();
         h.pass(7 * DAY - 8);
         member.row.protocols[0].metadata = metadata.into();

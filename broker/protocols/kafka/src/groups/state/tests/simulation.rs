@@ -73,7 +73,8 @@ impl Consumer {
 
 /// The partitions that clients read and may commit. Fails if two clients share one.
 fn partitions_in_use(h: &mut Harness, clients: &[Consumer], seed: u64) -> usize {
-    let (Ok(group), mut used) = (h.group.consumer(), Partitions::new()) else { return 0 };
+    let Ok(group) = h.group.consumer() else { return 0 };
+    let mut used = Partitions::new();
     for client in clients {
         let member = group.find(sender(&client.name, 0).id, None);
         if member.and_then(|it| it.check_offset_access(client.epoch)).is_ok() {
@@ -89,10 +90,13 @@ fn partitions_in_use(h: &mut Harness, clients: &[Consumer], seed: u64) -> usize 
 #[test]
 fn the_consumer_protocol_never_gives_a_partition_to_two_members() {
     for seed in 0..SEEDS {
-        let (mut h, mut rng, mut size) = (Harness::default(), Rng::seeded(seed), 3);
+        let mut h = Harness::default();
+        let mut rng = Rng::seeded(seed);
+        let mut size = 3;
         let mut clients: Vec<_> = (0..CLIENTS).map(|it| Consumer::new(it, &mut rng)).collect();
         for step in 0..FAULTY_STEPS + QUIET_STEPS {
-            let (is_faulty, durable) = (step < FAULTY_STEPS, h.log.len());
+            let is_faulty = step < FAULTY_STEPS;
+            let durable = h.log.len();
             let index = if is_faulty { rng.below(CLIENTS as u64) as usize } else { step % CLIENTS };
             let client = &mut clients[index];
             match is_faulty.then(|| rng.below(40)) {
@@ -185,10 +189,13 @@ impl ClassicClient {
 #[test]
 fn a_classic_generation_has_one_assignment_and_a_leader() {
     for seed in 0..SEEDS {
-        let (mut h, mut rng) = (Harness::default(), Rng::seeded(seed));
-        let (mut clients, mut owners) = (<[ClassicClient; CLIENTS]>::default(), BTreeMap::new());
+        let mut h = Harness::default();
+        let mut rng = Rng::seeded(seed);
+        let mut clients = <[ClassicClient; CLIENTS]>::default();
+        let mut owners = BTreeMap::new();
         for step in 0..FAULTY_STEPS + QUIET_STEPS {
-            let (is_faulty, durable) = (step < FAULTY_STEPS, h.log.len());
+            let is_faulty = step < FAULTY_STEPS;
+            let durable = h.log.len();
             let index = if is_faulty { rng.below(CLIENTS as u64) as usize } else { step % CLIENTS };
             let client = &mut clients[index];
             if is_faulty && rng.below(20) == 0 {
