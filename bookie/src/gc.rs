@@ -86,7 +86,7 @@ pub(crate) struct Candidate {
 ///
 /// Long runs (many consecutive entries of a ledger) read efficiently without merging. But a lightly loaded
 /// store writes a small file of them at each flush, and every file costs memory and lookups.
-pub(crate) fn pick(candidates: &[Candidate], count: usize, (little, bytes_max): (u64, u64)) -> Vec<u64> {
+pub(crate) fn pick(candidates: &[Candidate], count: usize, little: u64, bytes_max: u64) -> Vec<u64> {
     let worn = |c: &&Candidate| c.live < c.body / 4 && c.live <= bytes_max;
     if let Some(worn) = candidates.iter().find(worn) {
         return vec![worn.id];
@@ -158,19 +158,15 @@ mod tests {
     fn similar_small_segments_are_merged_and_mostly_dead_ones_rewritten() {
         let small = |id, live| Candidate { id, body: live, live, small: true };
         let mut all = vec![small(1, 1000), small(2, 1100), small(3, 90_000), small(4, 1001)];
-        assert_eq!(pick(&all, 3, (0, 1 << 20)), [1, 2, 4]);
-        assert_eq!(pick(&all, 3, (0, 2000)), [0; 0], "too many bytes for one merge");
-        assert_eq!(pick(&all, 4, (0, 1 << 20)), [0; 0]);
+        assert_eq!(pick(&all, 3, 0, 1 << 20), [1, 2, 4]);
+        assert_eq!(pick(&all, 3, 0, 2000), [0; 0], "too many bytes for one merge");
+        assert_eq!(pick(&all, 4, 0, 1 << 20), [0; 0]);
         all.push(Candidate { id: 9, body: 100, live: 24, small: false });
-        assert_eq!(pick(&all, 3, (0, 1 << 20)), [9]);
+        assert_eq!(pick(&all, 3, 0, 1 << 20), [9]);
         let large = Candidate { id: 1, body: 100, live: 26, small: false };
-        assert_eq!(
-            pick(&[large; 9], 2, (25, 1 << 20)),
-            [0; 0],
-            "long runs are not rewritten while they live"
-        );
-        assert_eq!(pick(&[large; 9], 2, (26, 1 << 20)), [1, 1], "unless there is little in each file");
+        assert_eq!(pick(&[large; 9], 2, 25, 1 << 20), [0; 0], "long runs are not rewritten while they live");
+        assert_eq!(pick(&[large; 9], 2, 26, 1 << 20), [1, 1], "unless there is little in each file");
         let mixed = [small(1, 100), large, small(2, 100)];
-        assert_eq!(pick(&mixed, 3, (100, 1 << 20)), [0; 0], "small runs stay apart from long ones");
+        assert_eq!(pick(&mixed, 3, 100, 1 << 20), [0; 0], "small runs stay apart from long ones");
     }
 }

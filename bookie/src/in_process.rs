@@ -53,7 +53,8 @@ impl InProcess {
 
     fn control<T: Send + 'static, F: Future<Output = Result<T, ControlError>> + Send + 'static>(
         &self,
-        (to, ledger): (&BookieRef, LedgerId),
+        to: &BookieRef,
+        ledger: LedgerId,
         call: impl FnOnce(Bookie, bool) -> F,
     ) -> BoxFuture<'static, Result<T, ControlError>> {
         match self.holder(to, ledger) {
@@ -103,7 +104,7 @@ impl BookieRpc for InProcess {
         term: Term,
         from: EntryId,
     ) -> BoxFuture<'static, Result<Tail, ControlError>> {
-        self.control((to, ledger), move |bookie, lacks| async move {
+        self.control(to, ledger, move |bookie, lacks| async move {
             let tail = bookie.fence_tail(ledger, term, from).await?;
             Ok(Tail { loss_accepted: lacks, ..tail })
         })
@@ -124,15 +125,15 @@ impl BookieRpc for InProcess {
         ledger: LedgerId,
         last: Option<EntryId>,
     ) -> BoxFuture<'static, Result<(), ControlError>> {
-        self.control((to, ledger), move |bookie, _| async move { bookie.seal(ledger, last).await })
+        self.control(to, ledger, move |bookie, _| async move { bookie.seal(ledger, last).await })
     }
 
     fn delete(&self, to: &BookieRef, ledger: LedgerId) -> BoxFuture<'static, Result<(), ControlError>> {
-        self.control((to, ledger), move |bookie, _| async move { bookie.delete(ledger).await })
+        self.control(to, ledger, move |bookie, _| async move { bookie.delete(ledger).await })
     }
 
     fn stat(&self, to: &BookieRef, ledger: LedgerId) -> BoxFuture<'static, Result<LedgerStat, ControlError>> {
-        self.control((to, ledger), move |bookie, _| async move { bookie.stat(ledger).await })
+        self.control(to, ledger, move |bookie, _| async move { bookie.stat(ledger).await })
     }
 
     fn replicate(
@@ -159,7 +160,7 @@ impl BookieRpc for InProcess {
         ledger: LedgerId,
         ids: IdRange,
     ) -> BoxFuture<'static, Result<Presence, ControlError>> {
-        self.control((to, ledger), move |bookie, _| async move { bookie.presence(ledger, ids).await })
+        self.control(to, ledger, move |bookie, _| async move { bookie.presence(ledger, ids).await })
     }
 }
 

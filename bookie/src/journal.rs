@@ -164,7 +164,8 @@ pub(crate) fn look(
     place: &ShardPaths,
     store: u64,
     bulk_files: &[u64],
-    (range, durable): (Range, u64),
+    range: Range,
+    durable: u64,
 ) -> io::Result<JournalScan> {
     let mark = range.mark;
     let scanned = interpret(survey(disk, place, store, bulk_files, range)?, mark, durable);

@@ -48,8 +48,15 @@ fn shortened(text: &str) -> String {
 
 impl OpenConnection {
     pub(crate) fn new(number: u64, address: SocketAddr, opened: Mono, evicted: CancellationToken) -> Self {
-        let (is_closed, client) = Default::default();
-        Self { number, address, opened, meter: Meter::counting(), evicted, is_closed, client }
+        Self {
+            number,
+            address,
+            opened,
+            meter: Meter::counting(),
+            evicted,
+            is_closed: Default::default(),
+            client: Default::default(),
+        }
     }
 
     /// Records a login. From then on the connection is listed.

@@ -55,8 +55,8 @@ mod tests {
         let mut total = 0;
         let mut now = Duration::from_secs(60);
         let mut step = |written: u64, after: Duration| {
-            total = total + written;
-            now = now + after;
+            total += written;
+            now += after;
             pacer.step(total, now)
         };
         assert_eq!(step(1 << 30, INTERVAL), STEP_MIN, "writes before the deletion do not count");

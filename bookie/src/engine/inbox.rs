@@ -101,7 +101,7 @@ impl Inbox {
             taken.extend(self.ops.pop(lane));
         }
         let state = &mut self.lanes[lane as usize];
-        state.bytes = state.bytes - bytes;
+        state.bytes -= bytes;
         state.since = now;
         taken
     }

@@ -284,7 +284,7 @@ pub(crate) fn encode_batch(
     records: &[Record],
     len: usize,
 ) -> usize {
-    encode_with_gaps(out, (store, head), (records, len), None)
+    encode_with_gaps(out, store, head, records, len, None)
 }
 
 /// Encodes one journal write (batch) at the start of `out` and returns its length. The entries' checksums
@@ -292,8 +292,10 @@ pub(crate) fn encode_batch(
 /// the pages that need no copy are listed there instead.
 pub(crate) fn encode_with_gaps<'a>(
     out: &mut [u8],
-    (store, head): (u64, BatchHead),
-    (records, len): (&'a [Record], usize),
+    store: u64,
+    head: BatchHead,
+    records: &'a [Record],
+    len: usize,
     mut gaps: Option<&mut Vec<Gap<'a>>>,
 ) -> usize {
     let total = batch_len(len);
@@ -311,7 +313,7 @@ pub(crate) fn encode_with_gaps<'a>(
     for record in records {
         record.encode(&mut fill, gaps.as_deref_mut());
         if let Record::Add { ledger, entry } = record {
-            super::sum_up_to(fill.buf, fill.at, (*ledger, entry), (&mut sum, &mut summed));
+            super::sum_up_to(fill.buf, fill.at, *ledger, entry, &mut sum, &mut summed);
         }
     }
     assert_eq!(fill.at, end, "encoded length must match Record::len");

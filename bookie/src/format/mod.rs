@@ -67,12 +67,7 @@ pub(crate) fn id_word(id: Option<EntryId>) -> u64 {
 /// Extends the running checksum `sum` over `buf[summed..end]`, which ends with `entry`'s payload, by reusing
 /// the entry's verified checksum instead of rereading the payload. Does nothing for a small payload, which is
 /// checksummed later with the bytes that follow.
-fn sum_up_to(
-    buf: &[u8],
-    end: usize,
-    (ledger, entry): (LedgerId, &Entry),
-    (sum, summed): (&mut Crc32c, &mut usize),
-) {
+fn sum_up_to(buf: &[u8], end: usize, ledger: LedgerId, entry: &Entry, sum: &mut Crc32c, summed: &mut usize) {
     if let Some(payload) = entry.payload_crc(ledger) {
         let len = entry.payload.len();
         *sum = sum.update(&buf[*summed..end - len]).append(payload, len as u32);

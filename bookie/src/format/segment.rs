@@ -129,7 +129,7 @@ impl OpenBlock {
     /// Appends an entry to the block. The entry's checksum must already be verified.
     pub(crate) fn push(&mut self, out: &mut impl Output, ledger: LedgerId, entry: &Entry) {
         push_entry(out, ledger, entry);
-        super::sum_up_to(out, out.len(), (ledger, entry), (&mut self.sum, &mut self.summed));
+        super::sum_up_to(out, out.len(), ledger, entry, &mut self.sum, &mut self.summed);
         self.count += 1;
     }
 
@@ -227,7 +227,7 @@ impl Entries {
             && let Some(after) = after_earlier(rest)
         {
             rest = after;
-            self.left = self.left - 1;
+            self.left -= 1;
         }
         self.bytes = self.bytes.slice(self.bytes.len() - rest.len()..);
     }

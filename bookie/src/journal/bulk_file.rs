@@ -49,8 +49,10 @@ impl BulkFile {
     /// Creates the file durably. It is not zero-filled, because that would be the second write.
     pub(crate) fn create(
         disk: &dyn Disk,
-        (path, id): (&Path, u64),
-        (owner, generation): (Owner, u64),
+        path: &Path,
+        id: u64,
+        owner: Owner,
+        generation: u64,
         capacity: u64,
     ) -> io::Result<Self> {
         let new = disk.open(path, OpenMode::CreateDirect)?;

@@ -148,7 +148,7 @@ pub(crate) fn survey(
         let next = firsts.iter().filter(|(later, first)| *later > generation && *first <= mark).min();
         match next.filter(|_| survey.files[number].bulk.is_none()) {
             Some((_, first)) => survey.files[number].highest = first.saturating_sub(1),
-            None => scan(file, (number, generation), store, range, &mut survey)?,
+            None => scan(file, number, generation, store, range, &mut survey)?,
         }
     }
     Ok(survey)
@@ -171,7 +171,8 @@ fn is_truncated(disk: &dyn Disk, path: &std::path::Path, file: &mut Window) -> i
 
 fn scan(
     file: &mut Window,
-    (number, generation): (usize, u64),
+    number: usize,
+    generation: u64,
     store: u64,
     range: Range,
     out: &mut Survey,
@@ -181,7 +182,7 @@ fn scan(
         // Read the file's first batch even when skipping ahead: after a restart, it records where replay
         // stopped.
         if let Ok(first) = batch(file, at, store, generation)? {
-            let first = take(file, at, (first, number), range.mark)?;
+            let first = take(file, at, first, number, range.mark)?;
             out.batches.extend(Some(first).filter(|first| !first.records.is_empty()));
         }
         out.files[number].highest = range.mark.saturating_sub(1);
@@ -195,7 +196,7 @@ fn scan(
     while at < file.len && at <= until {
         match batch(file, at, store, generation)? {
             Ok(found) => {
-                let scanned = take(file, at, (found, number), range.mark)?;
+                let scanned = take(file, at, found, number, range.mark)?;
                 at = scanned.end as usize;
                 until = until.max(at.saturating_add(reach));
                 may_hold = at + PAGE;
@@ -233,12 +234,7 @@ fn begins_at(file: &Window, generation: u64, range: Range) -> Option<usize> {
 }
 
 /// Reads the valid journal write at offset `at`, keeping its records only if replay needs them.
-fn take(
-    file: &mut Window,
-    at: usize,
-    (found, number): (Found, usize),
-    mark: u64,
-) -> io::Result<ScannedBatch> {
+fn take(file: &mut Window, at: usize, found: Found, number: usize, mark: u64) -> io::Result<ScannedBatch> {
     let total = format::batch_len(found.records_len);
     let records = &file.at(at, total)?[format::BATCH_HEADER..][..found.records_len];
     let kept = found.head.seq >= mark || format::starts_with_replay_stop(records);
@@ -421,7 +417,7 @@ mod tests {
     #[test]
     fn an_unreadable_page_is_reported_and_the_rest_is_read() {
         let disk = journal(&[&[(1, None), (2, None), (3, None)], &[(4, None)]]);
-        let look = || super::super::look(&disk, &place(), STORE, &[], (Range::whole(1), 0)).expect("look");
+        let look = || super::super::look(&disk, &place(), STORE, &[], Range::whole(1), 0).expect("look");
         assert!(!look().damaged());
         let path = |generation| place().journal_dir.join(format!("{generation:016x}.jnl"));
         disk.make_unreadable(&path(1), 9 * PAGE as u64);
@@ -451,7 +447,7 @@ mod tests {
     fn a_corrupt_journal_is_read_in_full() {
         let disk = journal(&[&[(1, None), (2, None), (3, None), (4, None), (5, None)]]);
         let range = Range { mark: 2, mark_at: Some((1, 2 * PAGE as u64)), reach: Some(PAGE as u64) };
-        let look = |durable| super::super::look(&disk, &place(), STORE, &[], (range, durable)).expect("look");
+        let look = |durable| super::super::look(&disk, &place(), STORE, &[], range, durable).expect("look");
         let found = |scanned: &super::super::JournalScan| scanned.chain.keys().copied().collect::<Vec<_>>();
         assert_eq!((found(&look(0)), look(0).damaged()), (vec![2, 3, 4, 5], false));
         spoil(&disk, 3);

@@ -118,5 +118,5 @@ pub(super) async fn mark_data_loss(
         let decommissioned = matches!(record.state, NodeState::Gone | NodeState::Lost);
         (!decommissioned).then_some(BookieRecord { state: NodeState::DataLoss, ..record })
     };
-    with_retries(async || amend(meta, keys, (id, store), change).await).await
+    with_retries(async || amend(meta, keys, id, store, change).await).await
 }

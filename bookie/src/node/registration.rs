@@ -187,7 +187,8 @@ fn warn_if_replaced(id: &BookieId, known: &BookieRecord, mine: &LocalState) {
 pub(super) async fn amend(
     meta: &dyn MetadataStore,
     keys: &Keys,
-    (id, store): (&BookieId, Incarnation),
+    id: &BookieId,
+    store: Incarnation,
     change: impl FnOnce(BookieRecord) -> Option<BookieRecord>,
 ) -> Result<Option<()>, NodeError> {
     let key = keys.bookie(id);

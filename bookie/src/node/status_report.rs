@@ -74,5 +74,5 @@ async fn publish(
         let known = StatusReport { damage: record.damage, room: record.room };
         (known != report).then_some(BookieRecord { damage: report.damage, room: report.room, ..record })
     };
-    amend(meta, keys, (bookie.id(), bookie.incarnation()), change).await
+    amend(meta, keys, bookie.id(), bookie.incarnation(), change).await
 }

@@ -449,15 +449,18 @@ impl Segment {
         self.has_bad.load(Ordering::Acquire) || self.has_dropped.load(Ordering::Acquire)
     }
 
-    /// Reads entries `first` to `last` of a ledger, all of which this segment must hold. With `lock_free`,
+    /// Reads a range of entries of a ledger, all of which this segment must hold. With `lock_free`,
     /// the caller has checked that the segment has no known corrupt blocks, and failures are not recorded.
     fn read(
         &self,
         blocks: &[Block],
-        (ledger, first, last): (LedgerId, EntryId, EntryId),
-        (bytes_max, lock_free): (usize, bool),
+        ledger: LedgerId,
+        ids: RangeInclusive<EntryId>,
+        bytes_max: usize,
+        lock_free: bool,
         cache: &BlockCache,
     ) -> Result<Vec<Entry>, ReadFailure> {
+        let (first, last) = ids.into_inner();
         let report_corrupt = |offset| {
             if !lock_free {
                 self.report_corrupt(offset, ledger, first);
@@ -477,11 +480,8 @@ impl Segment {
                     break;
                 }
             }
-            let piece = self.fetch(
-                &blocks[at..end.max(at + 1)],
-                (bytes_max - bytes.min(bytes_max), lock_free),
-                cache,
-            );
+            let piece =
+                self.fetch(&blocks[at..end.max(at + 1)], bytes_max - bytes.min(bytes_max), lock_free, cache);
             let piece = match piece {
                 Ok(piece) => piece,
                 Err(why) => {
@@ -525,7 +525,8 @@ impl Segment {
     fn fetch(
         &self,
         blocks: &[Block],
-        (bytes_max, lock_free): (usize, bool),
+        bytes_max: usize,
+        lock_free: bool,
         cache: &BlockCache,
     ) -> Result<Vec<Bytes>, ReadFailure> {
         if let Some(block) = cache.get((self.row.id, blocks[0].offset)) {

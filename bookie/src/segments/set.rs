@@ -41,9 +41,9 @@ impl SegmentSet {
                 Ok(None) => {}
                 Err(why) => not_read(why),
                 Ok(Some(run)) => {
-                    let ids = (ledger, *ids.start(), run.last().min(*ids.end()));
+                    let ids = *ids.start()..=run.last().min(*ids.end());
                     let footer = segment.footer();
-                    match footer.and_then(|f| segment.read(&f.blocks, ids, (bytes_max, false), cache)) {
+                    match footer.and_then(|f| segment.read(&f.blocks, ledger, ids, bytes_max, false, cache)) {
                         Ok(entries) => return Lookup::Found(entries),
                         Err(why) => not_read(why),
                     }
@@ -80,8 +80,8 @@ impl SegmentSet {
                 if segment.is_marked() {
                     return None;
                 }
-                let ids = (ledger, *ids.start(), run.last().min(*ids.end()));
-                return segment.read(&footer.blocks, ids, (bytes_max, true), cache).ok();
+                let ids = *ids.start()..=run.last().min(*ids.end());
+                return segment.read(&footer.blocks, ledger, ids, bytes_max, true, cache).ok();
             }
         }
         None

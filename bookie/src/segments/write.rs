@@ -125,7 +125,8 @@ pub(crate) fn flush(
     disk: &dyn Disk,
     dir: &Path,
     id: u64,
-    (plan, elsewhere): (&FlushPlan, &[Footer]),
+    plan: &FlushPlan,
+    elsewhere: &[Footer],
     config: &Config,
     pause: Pause<'_>,
 ) -> io::Result<Vec<SegmentRow>> {

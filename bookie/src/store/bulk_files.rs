@@ -53,8 +53,8 @@ impl Store {
         self.raise_format()?;
         let id = self.segment_ids.take();
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
-        let header = (journal::owner(&self.place, self.id), generation);
-        let file = BulkFile::create(&*self.disk, (&self.segment_path(id), id), header, capacity)
+        let owner = journal::owner(&self.place, self.id);
+        let file = BulkFile::create(&*self.disk, &self.segment_path(id), id, owner, generation, capacity)
             .inspect_err(|error| self.discard_after(error, id))?;
         // List the file before its first use, so that it is replayed and its loss is detected.
         let listed =

@@ -132,7 +132,8 @@ pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
 /// is lost, and with it the position at which replay must start.
 pub(super) fn journal(
     place: &ShardPaths,
-    (content, known): (&Content, bool),
+    content: &Content,
+    known: bool,
     scanned: &JournalScan,
     start: u64,
 ) -> Vec<Lost> {

@@ -59,7 +59,7 @@ impl Store {
         let waits = |c: &&Candidate| c.live <= little || (c.small && c.live <= self.config.merge_bytes / 8);
         let mergeable = candidates.iter().filter(waits).count();
         self.mergeable.store(mergeable, Ordering::Relaxed);
-        let chosen = gc::pick(&candidates, self.config.merge_count, (little, self.config.merge_bytes));
+        let chosen = gc::pick(&candidates, self.config.merge_count, little, self.config.merge_bytes);
         let inputs: Vec<Arc<Segment>> =
             set.all.iter().filter(|s| chosen.contains(&s.row.id)).cloned().collect();
         // Rewriting a mostly deleted segment is always allowed, because it frees more than it uses.

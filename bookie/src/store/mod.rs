@@ -145,7 +145,7 @@ impl Store {
         let bytes = &mut large.as_deref_mut().unwrap_or(buf.as_mut_slice())[..total];
         let mut gaps = Vec::new();
         let wanted = batch.bulk.as_ref().map(|_| &mut gaps);
-        encode_with_gaps(bytes, (self.id, batch.head), (&batch.records, batch.records_len), wanted);
+        encode_with_gaps(bytes, self.id, batch.head, &batch.records, batch.records_len, wanted);
         let write = || match &batch.bulk {
             Some(bulk) => {
                 bulk.track(batch, || batch.file.write_pieces_at(&pieces(bytes, &gaps), batch.offset))
@@ -246,8 +246,7 @@ impl Store {
     fn flush(&self, plan: &FlushPlan, pause: Pause<'_>) -> io::Result<Vec<SegmentRow>> {
         let (mut rows, footers) = self.finish_bulk_files(plan)?;
         let id = self.segment_ids.take();
-        let copied =
-            segments::flush(&*self.disk, &self.segment_dir, id, (plan, &footers), &self.config, pause);
+        let copied = segments::flush(&*self.disk, &self.segment_dir, id, plan, &footers, &self.config, pause);
         rows.extend(copied.inspect_err(|error| self.discard_after(error, id))?);
         let ids = self.segment_ids.with(id);
         let commit = |manifest: &Manifest| manifest.commit(plan, &rows, ids, self.boot);

@@ -75,7 +75,7 @@ fn percentile(buckets: &[(f64, u64)], share: f64) -> Option<f64> {
         if count > 0 && rank <= count as f64 {
             return Some(1000.0 * (lower + (upper - lower) * rank / count as f64));
         }
-        rank = rank - count as f64;
+        rank -= count as f64;
         lower = upper;
     }
     None

@@ -94,7 +94,7 @@ impl Gate {
     async fn identify(&self, credentials: &Credentials) -> Result<Identity, AuthError> {
         let records = self.authorizer.namespaces.logins();
         let configured = &*self.authenticator;
-        let password = match credentials {
+        let (tenant, password) = match credentials {
             Credentials::Password(text) => (None, &text[..]),
             Credentials::TenantPassword(tenant, text) => (Some(tenant), &text[..]),
             Credentials::Scram(proof) => return Users::proof(records, proof),
@@ -104,7 +104,7 @@ impl Gate {
             }
             other => return configured.authenticate(other).await,
         };
-        Box::pin(self.users.password(records, configured, password)).await
+        Box::pin(self.users.password(records, configured, tenant, password)).await
     }
 
     fn principal(&self, role: Arc<str>, original: Option<&str>) -> Result<Principal, &'static str> {

@@ -170,7 +170,7 @@ impl Issuer {
                 if source != cache.source {
                     cache.keys = Arc::new(source.iter().filter_map(signing_key).collect());
                     cache.source = source;
-                    cache.version = cache.version + 1;
+                    cache.version += 1;
                 }
             }
         }

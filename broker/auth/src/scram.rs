@@ -227,19 +227,21 @@ impl Exchange {
     pub fn start(
         records: LoginRecords<'_>,
         mechanism: ScramMechanism,
-        (tenant, user): (&TenantName, &str),
+        tenant: &TenantName,
+        user: &str,
         first: &ClientFirst,
     ) -> (Self, String) {
         let stored = records.user(tenant, user).and_then(|it| it.credentials.get(&mechanism).cloned());
         let credential = stored
             .filter(|it| it.imported_salt.is_none() && it.mosquitto_salt.is_none())
             .unwrap_or_else(|| of_unknown_user(mechanism, &format!("{tenant}/{user}")));
-        Self::with_nonce(mechanism, (tenant, user), credential, first, &STANDARD.encode(random::<24>()))
+        Self::with_nonce(mechanism, tenant, user, credential, first, &STANDARD.encode(random::<24>()))
     }
 
     fn with_nonce(
         mechanism: ScramMechanism,
-        (tenant, user): (&TenantName, &str),
+        tenant: &TenantName,
+        user: &str,
         credential: ScramCredential,
         first: &ClientFirst,
         own_nonce: &str,
@@ -336,9 +338,9 @@ mod tests {
             hash(ScramMechanism::Sha256, b"pencil", &decoded("W22ZaJ0SNY7soEsUEjb6gQ=="), 4096)
         });
         let first = ClientFirst::parse("n,,n=user,r=rOprNGfwEbeRWgbNEkqO").unwrap();
-        let user = (&TenantName::parse("t").unwrap(), "user");
+        let tenant = TenantName::parse("t").unwrap();
         let nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        Exchange::with_nonce(ScramMechanism::Sha256, user, CREDENTIAL.clone(), &first, nonce).0
+        Exchange::with_nonce(ScramMechanism::Sha256, &tenant, "user", CREDENTIAL.clone(), &first, nonce).0
     }
 
     #[test]

@@ -41,7 +41,8 @@ fn identity(tenant: &TenantName, name: &str) -> Identity {
 /// Checks the signature of a request. `login` names an access key: `ID`, `TENANT/ID` or `TENANT/NAMESPACE/ID`.
 pub fn signed_credentials<'a>(
     records: LoginRecords<'_>,
-    (default, login): (&TenantName, &str),
+    default: &TenantName,
+    login: &str,
     content: impl IntoIterator<Item = &'a [u8]>,
     signature: &[u8],
 ) -> Credentials {
@@ -83,7 +84,8 @@ impl Users {
         &self,
         records: LoginRecords<'_>,
         configured: &dyn Authenticator,
-        (default, credentials): (Option<&TenantName>, &[u8]),
+        default: Option<&TenantName>,
+        credentials: &[u8],
     ) -> Result<Identity, AuthError> {
         let plain = Credentials::Password(credentials.to_vec());
         if !records.has_users() {

@@ -422,7 +422,7 @@ async fn connect(config: &Config, deps: &Deps) -> Result<(Arc<Storage>, Director
     let level = Arc::new(LevelWatch::new(deps.metadata.clone(), keys.clone()));
     let peers = Directory::start(&deps.metadata, keys.clone(), &deps.tasks).await?;
     let rpc = Rpc::new(deps.boot, Box::new(Members(peers.clone(), level.clone())), deps.tasks.clone());
-    let ledgers = object_class::start(config, deps, &keys, (&peers, &rpc)).await?;
+    let ledgers = object_class::start(config, deps, &keys, &peers, &rpc).await?;
     Ok((Arc::new(Storage::new(config, deps, keys, level, ledgers)), peers, rpc))
 }
 

@@ -339,7 +339,8 @@ impl EntryFormats {
     /// The [`NATIVE`] chunks for an entry of one message. Empty if it is malformed.
     pub(crate) fn split(
         &self,
-        (kind, payload): (Kind, &Bytes),
+        kind: Kind,
+        payload: &Bytes,
         id: u64,
         publish_ms: u64,
         bytes_max: usize,

@@ -62,7 +62,8 @@ pub(crate) async fn start(
     config: &Config,
     deps: &Deps,
     keys: &Arc<Keys>,
-    (peers, rpc): (&Directory, &Arc<Rpc>),
+    peers: &Directory,
+    rpc: &Arc<Rpc>,
 ) -> Result<Arc<Router>, MetaError> {
     let mut settings = wal::Config {
         log_interval: Duration::from_millis(config.object_write_interval_ms),

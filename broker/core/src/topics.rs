@@ -5,7 +5,7 @@ use crate::cursor_logs::CursorLogs;
 use crate::error::TopicError;
 use crate::storage::Storage;
 use crate::topic::context::TopicContext;
-use crate::topic::task::{Exit, TopicMailbox, TopicTask};
+use crate::topic::task::{Exit, LoadedTopic, TopicMailbox, TopicTask};
 use crate::topic::transactions::StoredState;
 use crate::topic::{BatchIndex, TopicHandle, non_persistent};
 use futures::FutureExt as _;
@@ -330,13 +330,14 @@ impl Topics {
         } else {
             ledger
         };
-        let stored = cursors.topic(ledger.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
+        let (subscriptions, attachments) =
+            cursors.topic(ledger.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
         let size = self.context.quotas.storage.track(&grant.bundle, grant.epoch, name);
-        let usage = (size, self.load_meter.track(&grant.bundle));
-        let transactions = StoredState::decode(&stored.1)?;
-        let batches = BatchIndex::decode(&stored.1, &cursors)?;
-        let mut task =
-            TopicTask::new(self.context.clone(), name.clone(), mailbox, ledger, usage, cursors, stored);
+        let load = self.load_meter.track(&grant.bundle);
+        let transactions = StoredState::decode(&attachments)?;
+        let batches = BatchIndex::decode(&attachments, &cursors)?;
+        let loaded = LoadedTopic { name: name.clone(), size, load, cursors, subscriptions, attachments };
+        let mut task = TopicTask::new(self.context.clone(), mailbox, ledger, loaded);
         task.recover(transactions, batches);
         Ok(task)
     }
@@ -352,8 +353,16 @@ impl Topics {
         let found = NonPersistentRecords(namespaces).find_or_create(name, create).await;
         found.map_err(|error| TopicError::namespace(name, error))?;
         let size = self.context.quotas.storage.track(&grant.bundle, grant.epoch, name);
-        let usage = (size, self.load_meter.track(&grant.bundle));
-        Ok(non_persistent::new_task(self.context.clone(), name, namespaces, grant, usage, cursors))
+        let load = self.load_meter.track(&grant.bundle);
+        let loaded = LoadedTopic {
+            name: name.clone(),
+            size,
+            load,
+            cursors,
+            subscriptions: Default::default(),
+            attachments: Default::default(),
+        };
+        Ok(non_persistent::new_task(self.context.clone(), namespaces, grant, loaded))
     }
 
     /// Runs `work` once fewer than [`LOADS_MAX`] other loads are running, in the order of the calls.

@@ -94,8 +94,13 @@ pub(crate) struct UsageTracker {
 
 impl UsageTracker {
     pub(crate) async fn start(topics: Arc<Topics>, in_cluster: bool) -> Result<Arc<Self>, MetaError> {
-        let (changed, elsewhere, stored) = Default::default();
-        let this = Arc::new(Self { topics, in_cluster, changed, elsewhere, stored });
+        let this = Arc::new(Self {
+            topics,
+            in_cluster,
+            changed: Default::default(),
+            elsewhere: Default::default(),
+            stored: Default::default(),
+        });
         this.topics.bundles.assignment.forward(&this.changed, |it| Some(it.namespace.tenant().clone()));
         this.namespaces().changed_scopes().forward(&this.changed, |scope| match scope {
             Scope::Tenant(tenant) => Some(tenant.clone()),

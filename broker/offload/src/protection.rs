@@ -26,7 +26,8 @@ fn decode(value: &[u8]) -> RangeInclusive<u64> {
 
 /// Adds ledgers to those that the backups in `repository` protect.
 pub async fn extend(
-    (meta, keys): (&dyn MetadataStore, &Keys),
+    meta: &dyn MetadataStore,
+    keys: &Keys,
     repository: u64,
     topic: TopicId,
     ledgers: RangeInclusive<u64>,
@@ -48,7 +49,8 @@ pub async fn extend(
 
 /// Releases each topic's ledgers before the one in `needed`, and all ledgers of other topics.
 pub async fn release(
-    (meta, keys): (&dyn MetadataStore, &Keys),
+    meta: &dyn MetadataStore,
+    keys: &Keys,
     repository: u64,
     needed: &HashMap<TopicId, u64>,
 ) -> Result<(), MetaError> {
@@ -79,7 +81,8 @@ pub(crate) struct Protections(HashMap<TopicId, Vec<RangeInclusive<u64>>>);
 impl Protections {
     pub(crate) async fn cover(
         &mut self,
-        (meta, keys): (&dyn MetadataStore, &Keys),
+        meta: &dyn MetadataStore,
+        keys: &Keys,
         topic: TopicId,
         ledger: LedgerId,
     ) -> Result<bool, MetaError> {

@@ -61,7 +61,7 @@ pub async fn sweep(
                 // Backups copy the ledgers of other stores.
                 Ok((garbage, topic, ledger))
                     if garbage.store == StoreName::DEFAULT
-                        && protections.cover((meta, keys), topic, ledger).await? =>
+                        && protections.cover(meta, keys, topic, ledger).await? =>
                 {
                     swept.waiting += 1
                 }

@@ -108,19 +108,43 @@ pub struct LogStore {
     pub meters: Meters,
 }
 
-/// Opens a store without contacting it. `calls` records the latency of its calls.
-fn open_guarded(
-    (name, config): (StoreName, &Config),
-    cluster: &str,
-    (clock, meta): (&Arc<dyn Clock>, &Arc<dyn MetadataStore>),
-    (meters, calls): (&Meters, &Arc<StoreCalls>),
-    (pool, controller, priority): (&LowPriorityPool, Arc<Controller>, Priority),
-) -> Result<Arc<GuardedStore>, OpenError> {
-    let inner = store::open_shared(config, clock.clone(), meters, pool.clone(), controller, priority)
-        .map_err(|error| OpenError::SetUp(name, Box::new(error)))?;
-    let store = Arc::new(MeasuredStore { inner, calls: calls.clone(), clock: clock.clone() });
-    let place = StoreLocation { cluster: cluster.to_owned(), here: config.location(), store: name };
-    Ok(Arc::new(GuardedStore::new(store, meta.clone(), clock.clone(), Rng::from_system(), place)))
+/// What the clients of the stores share.
+struct Opener<'a> {
+    cluster: &'a str,
+    clock: &'a Arc<dyn Clock>,
+    meta: &'a Arc<dyn MetadataStore>,
+    meters: &'a Meters,
+    /// Records the latency of calls.
+    calls: &'a Arc<StoreCalls>,
+    pool: &'a LowPriorityPool,
+    priority: Priority,
+}
+
+impl Opener<'_> {
+    /// Opens a store without contacting it.
+    fn open(
+        &self,
+        name: StoreName,
+        config: &Config,
+        controller: Arc<Controller>,
+    ) -> Result<Arc<GuardedStore>, OpenError> {
+        let Self { cluster, clock, meta, meters, calls, pool, priority } = *self;
+        let inner = store::open_shared(config, clock.clone(), meters, pool.clone(), controller, priority)
+            .map_err(|error| OpenError::SetUp(name, Box::new(error)))?;
+        let store = Arc::new(MeasuredStore { inner, calls: calls.clone(), clock: clock.clone() });
+        let place = StoreLocation { cluster: cluster.to_owned(), here: config.location(), store: name };
+        Ok(Arc::new(GuardedStore::new(store, meta.clone(), clock.clone(), Rng::from_system(), place)))
+    }
+}
+
+/// What differs between a server and a simulation.
+struct Deps {
+    clock: Arc<dyn Clock>,
+    rng: Rng,
+    tasks: TaskGroup,
+    pool: LowPriorityPool,
+    disk: Option<DiskCache>,
+    meters: Meters,
 }
 
 /// Checks a store's identity for at most [`CHECK_MAX`] beyond its known latency, without claiming an unused store.
@@ -181,26 +205,24 @@ impl Tier {
         let mut stores = Stores::default();
         let mut guarded = Vec::new();
         let controller = Arc::<Controller>::default();
+        let opener = Opener {
+            cluster,
+            clock: &clock,
+            meta: &meta,
+            meters: &meters,
+            calls: meters.calls(),
+            pool: &pool,
+            priority: Priority::Bulk,
+        };
         for (name, config) in config.each_store() {
             let controller = if name == StoreName::DEFAULT { controller.clone() } else { Arc::default() };
-            let store = open_guarded(
-                (name, &config),
-                cluster,
-                (&clock, &meta),
-                (&meters, meters.calls()),
-                (&pool, controller, Priority::Bulk),
-            )?;
+            let store = opener.open(name, &config, controller)?;
             stores.0.insert(name, store.clone());
             guarded.push((name, store));
         }
         let disk = disk_cache(config, &clock, tasks, &pool).await;
-        let rng = Rng::from_system();
-        let running = (tasks.clone(), pool, disk);
-        let tier = Self {
-            guarded,
-            controller,
-            ..Self::assemble(stores, config.clone(), cluster, clock, rng, running, meters)
-        };
+        let deps = Deps { clock, rng: Rng::from_system(), tasks: tasks.clone(), pool, disk, meters };
+        let tier = Self { guarded, controller, ..Self::assemble(stores, config.clone(), cluster, deps) };
         for (name, error) in tier.failing_stores().await {
             let config = &tier.stores[&name].config;
             match error {
@@ -231,26 +253,14 @@ impl Tier {
         tasks: &TaskGroup,
     ) -> Arc<Self> {
         let meters = Meters::new(clock.clone());
-        Arc::new(Self::assemble(
-            Stores(config.each_store().into_iter().map(|(name, _)| (name, blobs.clone())).collect()),
-            config,
-            cluster,
-            clock,
-            rng,
-            (tasks.clone(), LowPriorityPool::inline(), None),
-            meters,
-        ))
+        let stores = Stores(config.each_store().into_iter().map(|(name, _)| (name, blobs.clone())).collect());
+        let deps =
+            Deps { clock, rng, tasks: tasks.clone(), pool: LowPriorityPool::inline(), disk: None, meters };
+        Arc::new(Self::assemble(stores, config, cluster, deps))
     }
 
-    fn assemble(
-        blobs: Stores,
-        config: Config,
-        cluster: &str,
-        clock: Arc<dyn Clock>,
-        mut rng: Rng,
-        (tasks, pool, disk): (TaskGroup, LowPriorityPool, Option<DiskCache>),
-        meters: Meters,
-    ) -> Self {
+    fn assemble(blobs: Stores, config: Config, cluster: &str, deps: Deps) -> Self {
+        let Deps { clock, mut rng, tasks, pool, disk, meters } = deps;
         let limits = ReaderLimits {
             cache_bytes: config.cache.0 as usize,
             in_flight_bytes: config.read_in_flight_max.0,
@@ -299,14 +309,16 @@ impl Tier {
         }
         let pool = LowPriorityPool::at_normal_priority(tasks, "write-ahead log", config.threads());
         let pool = pool.map_err(OpenError::Threads)?;
-        let counters = (&meters, self.meters.calls());
-        let blobs = open_guarded(
-            (StoreName::DEFAULT, config),
-            &self.cluster,
-            (&self.clock, meta),
-            counters,
-            (&pool, self.controller.clone(), Priority::Log),
-        )?;
+        let opener = Opener {
+            cluster: &self.cluster,
+            clock: &self.clock,
+            meta,
+            meters: &meters,
+            calls: self.meters.calls(),
+            pool: &pool,
+            priority: Priority::Log,
+        };
+        let blobs = opener.open(StoreName::DEFAULT, config, self.controller.clone())?;
         Ok(LogStore { blobs, pool, meters })
     }
 
@@ -440,7 +452,7 @@ impl Tier {
     ) -> Result<Vec<(LedgerId, Change)>, UnresolvedAttempt> {
         let store = self.named(unfinished.attempt.store)?;
         let _permit = store.check_slots.acquire().await;
-        unfinished.resolve((&store.blobs, &self.pool), &self.cluster, copies, self.clock.wall_ms()).await
+        unfinished.resolve(&store.blobs, &self.pool, &self.cluster, copies, self.clock.wall_ms()).await
     }
 
     /// Confirms that a ledger's object is missing. Waits while `CONCURRENT_CHECKS_MAX` object checks are

@@ -82,7 +82,8 @@ impl Unfinished {
     /// The attempt must stay `Prepared` for now; see [`UnresolvedAttempt`].
     pub async fn resolve(
         self,
-        (blobs, pool): (&Arc<dyn BlobStore>, &LowPriorityPool),
+        blobs: &Arc<dyn BlobStore>,
+        pool: &LowPriorityPool,
         cluster: &str,
         copies: impl Future<Output = Result<(), String>>,
         now_ms: u64,

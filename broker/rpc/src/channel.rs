@@ -66,7 +66,7 @@ impl<C: Client> State<C> {
     fn disconnected(&mut self, key: &Key, started: Instant) -> Duration {
         let error = self.requests.closed.take().unwrap_or_else(|| self.lost());
         let now = Instant::now();
-        self.generation = self.generation + 1;
+        self.generation += 1;
         self.early = Vec::new();
         let Self { client, requests, .. } = self;
         requests.is_flowing = false;
@@ -110,8 +110,14 @@ impl<C: Client> Channel<C> {
 
     /// A channel that ends with `stop`, which must descend from the token of the broker's tasks.
     pub fn until(stop: CancellationToken, router: C::Router, key: Key, client: C) -> Self {
-        let (generation, early, has_task, is_dropped) = Default::default();
-        let state = State { client, requests: Requests::new(), generation, early, has_task, is_dropped };
+        let state = State {
+            client,
+            requests: Requests::new(),
+            generation: Default::default(),
+            early: Default::default(),
+            has_task: Default::default(),
+            is_dropped: Default::default(),
+        };
         let channel =
             Self(Arc::new(Shared { router, key, stop, state: state.into(), changed: Notify::new() }));
         channel.with(|_, _| ());

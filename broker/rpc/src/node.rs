@@ -128,9 +128,17 @@ pub struct Rpc {
 impl Rpc {
     /// `process` is the id under which this broker is among the `members`.
     pub fn new(process: u64, members: Box<dyn Membership>, tasks: TaskGroup) -> Arc<Self> {
-        let (link, transport, streams_opened, handlers, accepted) = Default::default();
         let members = members.into();
-        Arc::new(Self { link, transport, tasks, members, process, streams_opened, handlers, accepted })
+        Arc::new(Self {
+            link: Default::default(),
+            transport: Default::default(),
+            tasks,
+            members,
+            process,
+            streams_opened: Default::default(),
+            handlers: Default::default(),
+            accepted: Default::default(),
+        })
     }
 
     /// Answers the calls of one type. `None` closes the caller's connection.
@@ -241,7 +249,7 @@ impl Rpc {
             Handler::Call(_) => return None,
         };
         self.accepted.lock().extend((!is_legacy).then_some((id, connections)));
-        until(self.departure(id.0), Box::pin(remote.run_owner(stream, (&*self.members, id.0), later))).await;
+        until(self.departure(id.0), Box::pin(remote.run_owner(stream, &*self.members, id.0, later))).await;
         self.accepted.lock().remove(&id).map(drop)
     }
 
@@ -375,7 +383,7 @@ impl Rpc {
         let header = Header { resumes: true, ..header };
         let run = async move {
             let reconnect = || self.dial(&peer.0, &header, &(), false).boxed();
-            let carry = Box::pin(remote.run_caller(first, (&*self.members, peer.1), reconnect));
+            let carry = Box::pin(remote.run_caller(first, &*self.members, peer.1, reconnect));
             until(self.departure(peer.1), carry).await;
         };
         spawn(&tasks, run.boxed());

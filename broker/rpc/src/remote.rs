@@ -148,13 +148,16 @@ impl Remote {
     pub(crate) async fn run_caller<F: Future<Output = Result<PeerStream, CallError>>>(
         &self,
         first: PeerStream,
-        peer: (&dyn Membership, u64),
+        members: &dyn Membership,
+        process: u64,
         reconnect: impl Fn() -> F,
     ) -> Option<()> {
         let mut next = self.greet(first).await;
         while self.carry(next).await {
             let resume = || async { self.greet(reconnect().await?).await };
-            next = Ok(unless_lost(peer, retry(|error| *error != CallError::Refused, resume)).await?.ok()?);
+            next = Ok(unless_lost(members, process, retry(|error| *error != CallError::Refused, resume))
+                .await?
+                .ok()?);
         }
         Some(())
     }
@@ -163,7 +166,8 @@ impl Remote {
     pub(crate) async fn run_owner(
         &self,
         mut stream: PeerStream,
-        peer: (&dyn Membership, u64),
+        members: &dyn Membership,
+        process: u64,
         mut later: mpsc::Receiver<PeerStream>,
     ) -> Option<()> {
         loop {
@@ -171,7 +175,7 @@ impl Remote {
                 biased;
                 Some(next) = later.recv() => next,
                 is_broken = async { self.carry(self.greet(stream).await).await } => {
-                    unless_lost(peer, is_broken.then(|| later.recv())?).await??
+                    unless_lost(members, process, is_broken.then(|| later.recv())?).await??
                 }
             };
         }
@@ -319,10 +323,7 @@ impl Drop for Remote {
 }
 
 /// Waits for a stream's next connection while the peer's process is registered.
-async fn unless_lost<T>(
-    (members, process): (&dyn Membership, u64),
-    next: impl Future<Output = T>,
-) -> Option<T> {
+async fn unless_lost<T>(members: &dyn Membership, process: u64, next: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
         next = timeout(RESUME_TIMEOUT, next) => next.ok(),

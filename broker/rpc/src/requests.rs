@@ -82,8 +82,15 @@ pub struct Requests<C: Client> {
 
 impl<C: Client> Requests<C> {
     pub(crate) fn new() -> Self {
-        let (pending, last_id, sender, is_flowing, failures, closed, ended) = Default::default();
-        Self { pending, last_id, sender, is_flowing, failures, closed, ended }
+        Self {
+            pending: Default::default(),
+            last_id: Default::default(),
+            sender: Default::default(),
+            is_flowing: Default::default(),
+            failures: Default::default(),
+            closed: Default::default(),
+            ended: Default::default(),
+        }
     }
 
     /// A new id. They count from 1.

@@ -236,7 +236,7 @@ impl Buffer {
                     return found;
                 }
                 entry = piece.end();
-                bytes = bytes + piece.bytes.len();
+                bytes += piece.bytes.len();
                 found.push(piece.clone());
             }
         }

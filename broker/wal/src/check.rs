@@ -43,7 +43,8 @@ struct Checker<'a> {
 /// # Errors
 /// A store cannot be read.
 pub async fn check(
-    (meta, blobs): (&dyn MetadataStore, &dyn BlobStore),
+    meta: &dyn MetadataStore,
+    blobs: &dyn BlobStore,
     cluster: &str,
     listed: &mut BTreeMap<String, u64>,
     read_back: bool,
@@ -78,8 +79,8 @@ pub async fn check(
     listed.retain(|key, size| {
         let Some((wal, name)) = parse_key(&prefix, key) else { return true };
         if name.uploader == 0 && *size == HEADER_LEN as u64 {
-            result.referenced = result.referenced + 1;
-            result.bytes = result.bytes + *size;
+            result.referenced += 1;
+            result.bytes += *size;
             return false;
         }
         let is_under_way = records.get(&wal).is_some_and(|record| is_under_way(record, name));

@@ -76,7 +76,6 @@ impl Deps {
         let prefix = cluster_prefix(cluster);
         let keys = Keys::new(cluster);
         let rng = Mutex::new(Rng::from_system());
-        let (pool, log, last_failure, outage, runs, counters) = Default::default();
         Self {
             progress: Progress::new(blobs.clone()),
             recoveries: Mutex::default(),
@@ -86,13 +85,13 @@ impl Deps {
             keys,
             clock,
             config,
-            pool,
+            pool: Default::default(),
             rng,
-            log,
-            last_failure,
-            outage,
-            runs,
-            counters,
+            log: Default::default(),
+            last_failure: Default::default(),
+            outage: Default::default(),
+            runs: Default::default(),
+            counters: Default::default(),
         }
     }
 

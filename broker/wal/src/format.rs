@@ -118,8 +118,8 @@ pub(crate) fn pieces(body: &Bytes, bytes_max: usize) -> Option<Vec<Piece>> {
             && (next_ledger, id) == (ledger, first + u64::from(count))
             && length + more <= bytes_max
         {
-            count = count + 1;
-            length = length + more;
+            count += 1;
+            length += more;
         }
         pieces.push(Piece { ledger, first, count, bytes: body.slice(start..start + length) });
         start += length;

@@ -63,8 +63,8 @@ impl Builder {
                 if (run.ledger, run.end()) == (ledger, piece.first)
                     && run.length as usize + length <= run_bytes =>
             {
-                run.count = run.count + piece.count;
-                run.length = run.length + length as u32;
+                run.count += piece.count;
+                run.length += length as u32;
             }
             _ => {
                 let offset = (HEADER_LEN + self.length) as u32;

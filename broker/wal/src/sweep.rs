@@ -38,7 +38,7 @@ pub(crate) async fn sweep(deps: &Deps) -> Result<usize, MetaError> {
                 });
             if !is_done {
                 blocked = Some(wal);
-                remaining = remaining + 1;
+                remaining += 1;
             }
         }
     }

@@ -68,7 +68,7 @@ impl Wal {
             vec![Op::put(&key, record.encode_to_vec()), Op::put(deps.keys.open_wal(at.wal.0), record.writer)];
         metadata::commit(at, Txn { compares: vec![Compare::Absent(key)], ops }).await;
         let buffer = Mutex::new(Buffer::new(deps.sizes()));
-        let (wants_collection, wake_sender, wake_flusher, stop, sealed) = Default::default();
+        let stop = Default::default();
         let reader = Arc::new(Reader::new(deps, at.wal));
         let deps = deps.clone();
         let floor = watch::Sender::new(Some(0));
@@ -78,12 +78,12 @@ impl Wal {
             buffer,
             floor,
             waiting_since: Mutex::default(),
-            wants_collection,
+            wants_collection: Default::default(),
             collect_below: AtomicU64::new(0),
-            wake_sender,
-            wake_flusher,
+            wake_sender: Default::default(),
+            wake_flusher: Default::default(),
             stop,
-            sealed,
+            sealed: Default::default(),
         });
         let running = this.clone();
         let stop = tasks.token();

@@ -38,7 +38,7 @@ impl Page {
     fn take_slot(&mut self) -> usize {
         let slot = self.taken.trailing_ones() as usize;
         assert!(slot < self.slots, "the page has no free slot");
-        self.taken = self.taken | 1 << slot;
+        self.taken |= 1 << slot;
         self.was_used = true;
         self.address + slot * slot_size(self.slots)
     }

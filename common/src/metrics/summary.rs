@@ -94,7 +94,7 @@ fn estimate(buckets: &[(f64, u64)], quantile: f64) -> f64 {
             return if upper.is_finite() { lower + (upper - lower) * (rank - below) / count } else { lower };
         }
         lower = upper;
-        below = below + count;
+        below += count;
     }
     f64::NAN
 }

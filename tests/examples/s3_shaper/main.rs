@@ -74,7 +74,7 @@ async fn serve(mut client: Conn, upstream: u16, shared: &Shared) -> Result<()> {
                 store.insert(Conn::new(stream))
             }
         };
-        pass(&mut client, store, &head, (begun, fate), shared).await?;
+        pass(&mut client, store, &head, begun, fate, shared).await?;
     }
     Ok(())
 }
@@ -96,7 +96,8 @@ async fn pass(
     client: &mut Conn,
     store: &mut Conn,
     head: &Head,
-    (begun, fate): (Instant, Fate),
+    begun: Instant,
+    fate: Fate,
     shared: &Shared,
 ) -> Result<()> {
     let steering = shared.steering();

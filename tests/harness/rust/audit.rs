@@ -175,7 +175,7 @@ impl Auditor {
                 let Some(ids) = ids_of(&ledger, at) else { continue };
                 for (slot, member) in fragment.ensemble.iter().enumerate() {
                     let Some(member) = member else { continue };
-                    self.copies(&ledger, (ids, slot as u32, member), &mut known, &mut seen).await;
+                    self.copies(&ledger, ids, slot as u32, member, &mut known, &mut seen).await;
                 }
             }
             // Brokers keep running, and may have deleted the ledger since it was listed.
@@ -191,7 +191,9 @@ impl Auditor {
     async fn copies(
         &self,
         ledger: &ClosedLedger,
-        (ids, slot, member): (IdRange, u32, &BookieRef),
+        ids: IdRange,
+        slot: u32,
+        member: &BookieRef,
         known: &mut BTreeMap<EntryId, (u32, usize)>,
         seen: &mut Bytes,
     ) {

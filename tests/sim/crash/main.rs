@@ -149,7 +149,7 @@ fn explore(config: &Config, states: u64, checkpoint_suffix: &str) {
     while states < target {
         let (report, next) = enumerate(config, (target - states).min(20_000), seed, None);
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
-        states = states + report.states;
+        states += report.states;
         seed = next;
         report.kinds.iter().for_each(|(kind, n)| *kinds.entry(kind).or_default() += n);
         if let Some(file) = &kept {

@@ -63,7 +63,7 @@ async fn close(sim: &Sim, client: &Client) -> bool {
         }
     };
     sim.check.lock().closed(current, recovered.closed.last);
-    topic.epoch = topic.epoch + 1;
+    topic.epoch += 1;
     topic.current = 0;
     topic.closed.push(recovered.closed);
     let mut txn = Txn { compares: recovered.compares, ops: recovered.ops };

@@ -388,7 +388,7 @@ impl World {
 
     fn handle(&mut self, ev: Ev) {
         match ev {
-            Ev::ToBookie { node, call, proc, to, req } => self.node_request(node, (call, proc), to, req),
+            Ev::ToBookie { node, call, proc, to, req } => self.node_request(node, call, proc, to, req),
             Ev::ToProc { call, outcome } => self.fulfil(call, outcome),
             Ev::Node(node, run, event) => self.node_event(node, run, event),
             Ev::MetaArrives { call, op, reply } => self.meta_arrives(call, op, reply),

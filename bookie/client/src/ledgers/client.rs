@@ -159,7 +159,6 @@ impl LedgerClient {
         let LedgerClientDeps { rpc, meta, keys, placement, quorum, limits, recovery, rng, tasks } = parts;
         let ids = IdBlocks::default();
         let rng = Mutex::new(rng);
-        let (hedge, silences) = Default::default();
         let fences = Fences::new(rpc.clone(), tasks.clone(), recovery.deadline);
         let inner = Inner {
             rpc,
@@ -172,8 +171,8 @@ impl LedgerClient {
             tasks,
             rng,
             ids,
-            hedge,
-            silences,
+            hedge: Default::default(),
+            silences: Default::default(),
             fences,
         };
         Self { inner: Arc::new(inner) }

@@ -24,7 +24,8 @@ impl Opening<'_> {
     /// data-loss flag in `identity`. A missing segment only counts as corruption.
     pub(super) fn look(
         &self,
-        (place, store): (&ShardPaths, u64),
+        place: &ShardPaths,
+        store: u64,
         identity: &mut Identity,
         lost: &mut Vec<Lost>,
     ) -> Result<Found, OpenError> {
@@ -37,7 +38,7 @@ impl Opening<'_> {
         let segments: Vec<_> = content.segments.iter().map(open).collect();
         lost.extend(loss_detection::segments(&segments));
         let range = Range { mark: content.mark, mark_at: content.mark_at, reach: content.reach };
-        let scanned = journal::look(self.disk, place, store, &content.bulk_files, (range, content.durable))?;
+        let scanned = journal::look(self.disk, place, store, &content.bulk_files, range, content.durable)?;
         // If a test injects the bug `IdentityMissingOk`, a directory without an `IDENTITY` file is treated as
         // new.
         let taken_back = active(InjectedBug::IdentityMissingOk) && !identity.journaled;
@@ -45,7 +46,7 @@ impl Opening<'_> {
         let mut missing = if unnoticed {
             Vec::new()
         } else {
-            loss_detection::journal(place, (&content, manifest.is_some()), &scanned, identity.boot)
+            loss_detection::journal(place, &content, manifest.is_some(), &scanned, identity.boot)
         };
         if identity.journaled && scanned.is_empty() && !unnoticed {
             missing = vec![loss_detection::no_journal(place)];

@@ -121,7 +121,7 @@ fn try_open(
         accept_loss::read(&**disk, &opening.shard_paths, format.store)?.into();
     let each = opening.shard_paths.iter().zip(&mut identities);
     let found: Vec<Found> = each
-        .map(|(place, identity)| opening.look((place, format.store), identity, &mut lost))
+        .map(|(place, identity)| opening.look(place, format.store, identity, &mut lost))
         .collect::<Result<_, _>>()?;
     if let Some(place) = found.iter().position(|found| found.content.losses > accepted.len() as u64) {
         lost.push(loss_detection::record(&opening.shard_paths[place]));
@@ -139,9 +139,16 @@ fn try_open(
     }
     let mut stores = Vec::new();
     for ((place, identity), found) in opening.shard_paths.iter().zip(identities).zip(found) {
-        let context = (config.share(), disk.clone(), clock.clone());
-        let named = (place.clone(), format.store, identity, accepted.clone());
-        stores.push(Store::open(purpose, context, named, found, locks.clone())?);
+        let context = start::Context {
+            purpose,
+            config: config.share(),
+            disk: disk.clone(),
+            clock: clock.clone(),
+            id: format.store,
+            accepted: accepted.clone(),
+            locks: locks.clone(),
+        };
+        stores.push(Store::open(context, place.clone(), identity, found)?);
     }
     if stores.iter().any(|store| store.shard.lock().status == Status::DataLoss) {
         stores.iter().for_each(|store| store.shard.lock().status = Status::DataLoss);

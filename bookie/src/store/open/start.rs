@@ -25,16 +25,26 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
-type Context = (Arc<Config>, Arc<dyn Disk>, Arc<dyn Clock>);
+/// What all shards of a store are opened with.
+pub(super) struct Context {
+    pub(super) purpose: Purpose,
+    pub(super) config: Arc<Config>,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) clock: Arc<dyn Clock>,
+    /// The store's id.
+    pub(super) id: u64,
+    pub(super) accepted: Arc<[AcceptedLoss]>,
+    pub(super) locks: Locks,
+}
 
 impl Store {
     pub(super) fn open(
-        purpose: Purpose,
-        (config, disk, clock): Context,
-        (place, id, mut identity, accepted): (ShardPaths, u64, Identity, Arc<[AcceptedLoss]>),
+        context: Context,
+        place: ShardPaths,
+        mut identity: Identity,
         found: Found,
-        locks: Locks,
     ) -> Result<Self, OpenError> {
+        let Context { purpose, config, disk, clock, id, accepted, locks } = context;
         if purpose != Purpose::View {
             identity.boot += 1;
             write_identity(&*disk, &place, &identity)?;
@@ -77,7 +87,7 @@ impl Store {
         if status == Status::Serving {
             store.remove_orphans(&content)?;
             let end = if active(InjectedBug::ReplayedFileAppended) { replay.end } else { None };
-            store.start_journal((mark, replay.stopped), end, (replay.files, content.reach))?;
+            store.start_journal(mark, replay.stopped, end, replay.files, content.reach)?;
             if !identity.journaled {
                 let identity = Identity { journaled: true, ..identity };
                 replace_file(&*store.disk, &store.place.data_dir, "IDENTITY", &identity.encode())?;
@@ -126,9 +136,11 @@ impl Store {
     /// Begins a new journal file, whose first batch records where replay stopped.
     fn start_journal(
         &self,
-        (mark, stopped): (u64, u64),
+        mark: u64,
+        stopped: u64,
         end: Option<(usize, u64)>,
-        (mut files, reach): (Vec<(JournalFile, u64)>, Option<u64>),
+        mut files: Vec<(JournalFile, u64)>,
+        reach: Option<u64>,
     ) -> io::Result<()> {
         if let Some((at, end)) = end {
             let (file, _) = files.remove(at);

@@ -220,8 +220,13 @@ impl<'a> Scan<'a> {
             Err(reason) => {
                 let id =
                     MessageId { partition, entry: WireId(position.ledger.0, position.entry.0), batch: None };
-                let (chunks, payload) = Default::default();
-                let message = Received { id, chunks, redelivery_count: 0, metadata: shared, payload };
+                let message = Received {
+                    id,
+                    chunks: Default::default(),
+                    redelivery_count: 0,
+                    metadata: shared,
+                    payload: Default::default(),
+                };
                 Box::new(std::iter::once(Found { message, offset: first, unreadable: Some(reason) }))
             }
         })
@@ -248,8 +253,8 @@ impl<'a> Scan<'a> {
                     if chunk.metadata.uuid == uuid && chunk.metadata.chunk_id() == wanted =>
                 {
                     found.push(chunk);
-                    wanted = wanted - 1;
-                    bytes = bytes + size;
+                    wanted -= 1;
+                    bytes += size;
                 }
                 _ => gap += 1,
             }

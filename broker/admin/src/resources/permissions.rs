@@ -126,7 +126,7 @@ async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -
         |grants: &AuthPolicies| grants.destination_auth.values().any(|roles| roles.contains_key(&role));
     let advice =
         "the role has no grant on the namespace, but has grants on its topics. Revoke them on each topic";
-    revoke(rest, name, (&role, WILDCARD), remove, remains, advice).await
+    revoke(rest, name, &role, WILDCARD, remove, remains, advice).await
 }
 
 /// Removes grants. If `remove` finds none but the role `remains` granted on another level, fails with `advice`:
@@ -134,7 +134,8 @@ async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -
 async fn revoke(
     rest: &Rest,
     namespace: &NamespaceName,
-    (role, topic): (&str, &str),
+    role: &str,
+    topic: &str,
     remove: impl Fn(&mut AuthPolicies) -> bool + Sync,
     remains: impl Fn(&AuthPolicies) -> bool + Sync,
     advice: &str,
@@ -250,5 +251,5 @@ async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopi
     };
     let remains = |grants: &AuthPolicies| effective_grants(grants, topic).contains_key(&role);
     let advice = "the role has no grant on this topic itself. Revoke its grant on the namespace or the partitioned topic";
-    revoke(rest, topic.namespace(), (&role, acl_name(topic)), remove, remains, advice).await
+    revoke(rest, topic.namespace(), &role, acl_name(topic), remove, remains, advice).await
 }

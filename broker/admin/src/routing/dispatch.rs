@@ -44,15 +44,14 @@ impl Dispatcher {
         limiters: PortLimiters,
         amqp: AmqpServer,
     ) -> Arc<Self> {
-        let (history, redrives, failure_log) = Default::default();
         Arc::new(Self {
             core,
             metadata_url: metadata_url.into(),
             limiters,
-            history,
-            redrives,
+            history: Default::default(),
+            redrives: Default::default(),
             amqp,
-            failure_log,
+            failure_log: Default::default(),
         })
     }
 

@@ -72,8 +72,7 @@ impl GroupSource for Source {
         _: Option<TopicName>,
         _: ResetTarget,
     ) -> BoxFuture<'_, Result<Result<ResetPlan, ResetRefusal>, TopicError>> {
-        let plan =
-            ResetPlan { members: 0, changes: vec![OffsetChange::new(topic("t"), Some(3), 10, (0, 10))] };
+        let plan = ResetPlan { members: 0, changes: vec![OffsetChange::new(topic("t"), Some(3), 10, 0, 10)] };
         ready(Ok(if name == "x" { Err(ResetRefusal::NotFound) } else { Ok(plan) })).boxed()
     }
 

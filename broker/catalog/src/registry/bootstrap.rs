@@ -6,6 +6,7 @@ use crate::codec::encode;
 use crate::error::NamespaceError;
 use crate::policies::{Policies, Tenant};
 use crate::record_cache::WriteResult;
+use bytes::Bytes;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome};
 use geminga_common::names::NamespaceName;
@@ -19,9 +20,7 @@ pub(super) fn builtin_namespaces() -> [NamespaceName; 2] {
 pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), NamespaceError> {
     let store = namespaces.store();
     let keys = namespaces.keys();
-    let caches = namespaces.caches();
-    let mut txn = Txn::default();
-    let mut written = Vec::new();
+    let mut records = Vec::new();
     let incarnations = namespaces.incarnations();
     let tenant = Tenant {
         allowed_clusters: [namespaces.defaults().cluster.clone()].into(),
@@ -29,7 +28,7 @@ pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), Namesp
         ..Tenant::default()
     };
     for name in builtin_namespaces() {
-        written.push((keys.tenant(name.tenant()), encode(&tenant), true));
+        records.push(Builtin { key: keys.tenant(name.tenant()), value: encode(&tenant), is_tenant: true });
         if namespaces.policies(&name).is_some()
             || store.get(&keys.restore(&name)).await?.is_some()
             || (!incarnations.has_sweepers()
@@ -42,16 +41,26 @@ pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), Namesp
             prepared => prepared?,
         };
         let bounds_sessions = namespaces.has_level(Level::MIGRATION).await?;
-        written.push((
-            keys.namespace(&name),
-            encode(&Policies { incarnation, bounds_sessions, ..namespaces.initial_policies() }),
-            false,
-        ));
+        let policies = Policies { incarnation, bounds_sessions, ..namespaces.initial_policies() };
+        records.push(Builtin { key: keys.namespace(&name), value: encode(&policies), is_tenant: false });
     }
+    create_missing(namespaces, &records).await
+}
+
+/// The record of a built-in tenant or namespace.
+struct Builtin {
+    key: String,
+    value: Bytes,
+    is_tenant: bool,
+}
+
+/// Stores those of the records that do not exist, in one transaction.
+async fn create_missing(namespaces: &Namespaces, records: &[Builtin]) -> Result<(), NamespaceError> {
+    let store = namespaces.store();
+    let caches = namespaces.caches();
     for _ in 0..ATTEMPTS {
-        txn.compares.clear();
-        txn.ops.clear();
-        for (key, value, _) in &written {
+        let mut txn = Txn::default();
+        for Builtin { key, value, .. } in records {
             match store.get(key).await? {
                 Some(found) => txn.compares.push(Compare::ModRevision(key.clone(), found.mod_revision)),
                 None => {
@@ -65,7 +74,7 @@ pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), Namesp
         }
         match store.txn(txn.clone()).await {
             Ok(TxnOutcome::Committed(revision)) => {
-                for (key, value, is_tenant) in &written {
+                for Builtin { key, value, is_tenant } in records {
                     if !txn.compares.contains(&Compare::Absent(key.clone())) {
                         continue;
                     }

@@ -139,7 +139,8 @@ impl Client {
     /// seconds if the broker freezes, however long the timeout is.
     pub(crate) async fn transfer(
         &self,
-        (method, resource): (Method, &Resource),
+        method: Method,
+        resource: &Resource,
         timeout: Duration,
         body: &(dyn Fn() -> reqwest::Body + Sync),
     ) -> Result<bytes::Bytes> {

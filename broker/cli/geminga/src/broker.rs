@@ -97,8 +97,16 @@ async fn run(config: Config) -> anyhow::Result<()> {
         let measured = MeasuredStore::wrap(metadata.clone(), &config.cluster, SystemClock::shared());
         let (broker, addresses, session) =
             start_broker(&config, measured, &traffic, &tasks, &base_tasks).await?;
-        let identity = (Keys::new(&config.cluster), addresses.member().id);
-        compaction::start(&config.etcd_compaction, metadata.clone(), identity, SystemClock::shared(), &tasks);
+        let keys = Keys::new(&config.cluster);
+        let member = addresses.member().id;
+        compaction::start(
+            &config.etcd_compaction,
+            metadata.clone(),
+            keys,
+            member,
+            SystemClock::shared(),
+            &tasks,
+        );
         broker.announced().await;
         let line = ready_line(&addresses, format_args!("metadata {}", config.metadata.url));
         process::print_ready(format_args!("{line}"));
@@ -171,8 +179,10 @@ async fn take_lease(
 
 async fn connect_bookies(
     config: &Config,
-    (metadata, session): (&Arc<dyn MetadataStore>, &Session),
-    (registry, traffic): (&Registry, &Arc<ZoneTraffic>),
+    metadata: &Arc<dyn MetadataStore>,
+    session: &Session,
+    registry: &Registry,
+    traffic: &Arc<ZoneTraffic>,
     name: &str,
     tasks: &TaskGroup,
 ) -> anyhow::Result<(LedgerClient, geminga_broker::repair::BookieAccess)> {
@@ -236,7 +246,7 @@ async fn start_broker(
         .await
         .context("GM-5001: listing the bookies")?;
     let (ledgers, repair) =
-        connect_bookies(config, (&metadata, &session), (&registry, traffic), &member.id, tasks).await?;
+        connect_bookies(config, &metadata, &session, &registry, traffic, &member.id, tasks).await?;
     let gated = Arc::new(GatedStore::new(metadata.clone(), session.clone()));
     let tier =
         geminga_offload::Tier::open(&config.offload, &config.service.cluster, clock.clone(), gated, tasks)

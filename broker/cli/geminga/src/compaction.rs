@@ -50,7 +50,8 @@ impl Settings {
 pub(crate) fn start(
     settings: &Settings,
     store: Arc<EtcdStore>,
-    (keys, member): (Keys, String),
+    keys: Keys,
+    member: String,
     clock: Arc<dyn Clock>,
     tasks: &TaskGroup,
 ) {

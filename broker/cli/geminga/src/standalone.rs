@@ -204,8 +204,7 @@ async fn run(config: Config, dir: &Path, generated: Option<secure::Defaults>) ->
     let store = bookie.clone();
     let _metrics = metrics::register(move |page| geminga_bookie::add_metrics(page, &labels, &store));
     let metadata = MeasuredStore::wrap(metadata, &config.broker.cluster, clock.clone());
-    let (broker, addresses) =
-        start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
+    let (broker, addresses) = start_broker(&config, &bookie, metadata, clock, &tasks, &storage_tasks).await?;
     let line = ready_line(&addresses, format_args!("data {}", dir.display()));
     process::print_ready(format_args!("{line}"));
     process::print_console(&addresses.http);
@@ -330,7 +329,8 @@ async fn start_broker(
     bookie: &Bookie,
     metadata: Arc<dyn MetadataStore>,
     clock: Arc<dyn Clock>,
-    (tasks, storage_tasks): (&TaskGroup, &TaskGroup),
+    tasks: &TaskGroup,
+    storage_tasks: &TaskGroup,
 ) -> anyhow::Result<(Arc<Broker>, Addresses)> {
     let security = config.client_ports().security(&clock)?;
     let secret_keys = config.broker.secret_keys().map_err(|error| failure::coded(error.code(), error))?;

@@ -138,15 +138,19 @@ pub async fn survey(
         let closed: Vec<Held<'_>> =
             on_bookies.iter().map(|segment| (segment.ledger(), segment.offload.object().is_some())).collect();
         let open = state.open().map(|open| open.id);
-        all.extend(survey_owner(store, keys, (owner, false), (&closed, open), me, left).await?);
+        let ledgers = survey_owner(store, keys, &closed, open, me, left).await?;
+        if !ledgers.is_empty() {
+            all.push(OwnerLoss { owner, cursors: false, ledgers });
+        }
     }
     for stored in list_all(store, &keys.all_cursor_logs_prefix()).await? {
         let failed = |error: ChainError| SurveyError::Record(stored.key.clone(), error.to_string());
         let chain = Chain::decode(&stored.value).map_err(failed)?;
         let closed: Vec<Held<'_>> = chain.closed.iter().map(|ledger| (ledger, false)).collect();
-        all.extend(
-            survey_owner(store, keys, (stored.key.clone(), true), (&closed, chain.open), me, left).await?,
-        );
+        let ledgers = survey_owner(store, keys, &closed, chain.open, me, left).await?;
+        if !ledgers.is_empty() {
+            all.push(OwnerLoss { owner: stored.key, cursors: true, ledgers });
+        }
     }
     Ok(all)
 }
@@ -157,11 +161,11 @@ type Held<'l> = (&'l ClosedLedger, bool);
 async fn survey_owner(
     store: &dyn MetadataStore,
     keys: &Keys,
-    (owner, cursors): (String, bool),
-    (closed, open): (&[Held<'_>], Option<LedgerId>),
+    closed: &[Held<'_>],
+    open: Option<LedgerId>,
     me: &(dyn Fn(&BookieRef) -> bool + Sync),
     left: &(dyn Survivors + Sync),
-) -> Result<Option<OwnerLoss>, SurveyError> {
+) -> Result<Vec<LedgerLoss>, SurveyError> {
     let mut ledgers = Vec::new();
     for (ledger, elsewhere) in closed {
         let counts_on = counted_on(ledger.id, &ledger.fragments, me)?;
@@ -190,7 +194,7 @@ async fn survey_owner(
         });
         ledgers.push(LedgerLoss { ledger, lost, open_behind: Some(last), counts_on });
     }
-    Ok((!ledgers.is_empty()).then_some(OwnerLoss { owner, cursors, ledgers }))
+    Ok(ledgers)
 }
 
 /// Returns the incarnations of the standalone server's bookie in a ledger's ensembles. Fails if the ensembles

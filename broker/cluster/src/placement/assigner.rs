@@ -66,8 +66,17 @@ impl Assigner {
         assignment: Arc<Assignment>,
     ) -> Self {
         let keys = peers.keys.clone();
-        let (misplaced, estimates) = Default::default();
-        Self { link, peers, own_id, keys, clock, namespaces, assignment, misplaced, estimates }
+        Self {
+            link,
+            peers,
+            own_id,
+            keys,
+            clock,
+            namespaces,
+            assignment,
+            misplaced: Default::default(),
+            estimates: Default::default(),
+        }
     }
 
     /// The bundles that this broker owns, but may serve at most while others are overloaded. It visits all bundles only

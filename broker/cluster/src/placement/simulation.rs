@@ -29,8 +29,16 @@ struct Model {
 
 impl Model {
     fn new(brokers: usize, seed: u64) -> Self {
-        let (bundles, rules, config, balancer) = Default::default();
-        Self { brokers, bundles, rules, config, balancer, rng: Rng::seeded(seed), now_ms: 0, noise: 0.2 }
+        Self {
+            brokers,
+            bundles: Default::default(),
+            rules: Default::default(),
+            config: Default::default(),
+            balancer: Default::default(),
+            rng: Rng::seeded(seed),
+            now_ms: 0,
+            noise: 0.2,
+        }
     }
 
     /// Adds a namespace. `bundle` returns the owner, the number of topics and the rate of each bundle.

@@ -175,17 +175,17 @@ pub(super) fn policies(
     name: &NamespaceName,
     cluster: &str,
 ) -> Result<Policies, TopicError> {
-    fn rename<V>(rates: &mut BTreeMap<String, V>, (old, new): (&str, &str)) {
+    fn rename<V>(rates: &mut BTreeMap<String, V>, old: &str, new: &str) {
         *rates = rates.remove(old).map(|rate| (new.to_owned(), rate)).into_iter().collect();
     }
     let mut it = stored_policies(request)?;
-    let clusters = (request.cluster.as_str(), cluster);
-    rename(&mut it.cluster_dispatch_rate, clusters);
-    rename(&mut it.topic_dispatch_rate, clusters);
-    rename(&mut it.subscription_dispatch_rate, clusters);
-    rename(&mut it.replicator_dispatch_rate, clusters);
-    rename(&mut it.cluster_subscribe_rate, clusters);
-    rename(&mut it.publish_max_message_rate, clusters);
+
+    rename(&mut it.cluster_dispatch_rate, &request.cluster, cluster);
+    rename(&mut it.topic_dispatch_rate, &request.cluster, cluster);
+    rename(&mut it.subscription_dispatch_rate, &request.cluster, cluster);
+    rename(&mut it.replicator_dispatch_rate, &request.cluster, cluster);
+    rename(&mut it.cluster_subscribe_rate, &request.cluster, cluster);
+    rename(&mut it.publish_max_message_rate, &request.cluster, cluster);
     it.replication_clusters = [cluster.to_owned()].into();
     it.allowed_clusters = [].into();
     it.deleted = false;

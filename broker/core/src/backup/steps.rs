@@ -103,13 +103,14 @@ impl Backups<'_> {
 
     /// Changes the offloaded ledgers that the backups in one place protect.
     pub async fn protect(self, repository: u64, change: &Protections) -> Result<(), TopicError> {
-        let store = (&*self.0.storage.metadata, &*self.0.storage.keys);
+        let metadata = &*self.0.storage.metadata;
+        let keys = &*self.0.storage.keys;
         if change.releases_others {
             let needed = change.topics.iter().map(|it| (TopicId(it.topic), it.first)).collect();
-            return protection::release(store, repository, &needed).await.map_err(of_metadata);
+            return protection::release(metadata, keys, repository, &needed).await.map_err(of_metadata);
         }
         for it in &change.topics {
-            protection::extend(store, repository, TopicId(it.topic), it.first..=it.last)
+            protection::extend(metadata, keys, repository, TopicId(it.topic), it.first..=it.last)
                 .await
                 .map_err(of_metadata)?;
         }

@@ -74,9 +74,17 @@ pub struct Balancing {
 
 impl Balancing {
     pub(crate) fn new(topics: Arc<Topics>, cluster: Arc<Cluster>) -> Arc<Self> {
-        let (handovers, splits, evictions, isolations, isolated) = Default::default();
         let reports = LinkReports::new(topics.storage.clone(), &cluster.member().id);
-        Arc::new(Self { topics, cluster, handovers, splits, evictions, isolations, isolated, reports })
+        Arc::new(Self {
+            topics,
+            cluster,
+            handovers: Default::default(),
+            splits: Default::default(),
+            evictions: Default::default(),
+            isolations: Default::default(),
+            isolated: Default::default(),
+            reports,
+        })
     }
 
     /// Whether this is a broker of a cluster, and not a standalone server.

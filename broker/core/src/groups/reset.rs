@@ -42,7 +42,7 @@ pub struct OffsetChange {
 impl OffsetChange {
     /// Moves an offset as close to `wanted` as a partition with the offsets `first..end` allows.
     #[must_use]
-    pub fn new(topic: TopicName, from: Option<u64>, wanted: u64, (first, end): (u64, u64)) -> Self {
+    pub fn new(topic: TopicName, from: Option<u64>, wanted: u64, first: u64, end: u64) -> Self {
         let within = |offset: u64| offset.max(first).min(end);
         let to = within(wanted);
         let old = within(from.unwrap_or(wanted));
@@ -82,7 +82,7 @@ pub enum ResetRefusal {
 #[test]
 fn only_stored_messages_are_counted() {
     let counts = |from, wanted| {
-        let change = OffsetChange::new(TopicName::parse("t").unwrap(), from, wanted, (10, 30));
+        let change = OffsetChange::new(TopicName::parse("t").unwrap(), from, wanted, 10, 30);
         [change.to, change.skipped, change.repeated, change.lag]
     };
     assert_eq!(counts(Some(25), 0), [10, 0, 15, 20]);

@@ -69,8 +69,16 @@ impl Quotas {
         let object = config.object_publish_budget.0;
         let limits = [(config.publish_budget.0, config.publish_window.0), (object, object / 4)];
         let budgets = limits.map(|(limit, window)| PublishBudget::new(limit, window, clock.clone()));
-        let (tenants, groups, storage, peers, other_brokers) = Default::default();
-        Self { namespaces, clock, budgets, tenants, groups, storage, peers, other_brokers }
+        Self {
+            namespaces,
+            clock,
+            budgets,
+            tenants: Default::default(),
+            groups: Default::default(),
+            storage: Default::default(),
+            peers: Default::default(),
+            other_brokers: Default::default(),
+        }
     }
 
     /// Returns the limits that the topics of a namespace share with others, set to the cached records. Call
@@ -93,17 +101,16 @@ impl Quotas {
         let account = tenants.entry(name.clone());
         let account = account.or_insert_with(|| {
             let marker = Arc::new(self.storage.recent.marker(name));
-            let (limiters, traffic, budget, stored, connections_elsewhere, admission) = Default::default();
             let connections = Connections::new(marker.clone());
             Arc::new(TenantAccount {
                 marker,
-                limiters,
-                traffic,
-                budget,
-                stored,
+                limiters: Default::default(),
+                traffic: Default::default(),
+                budget: Default::default(),
+                stored: Default::default(),
                 connections,
-                connections_elsewhere,
-                admission,
+                connections_elsewhere: Default::default(),
+                admission: Default::default(),
             })
         });
         let number = |limit: Option<NonZeroU64>| limit.map_or(0, NonZeroU64::get);

@@ -70,8 +70,13 @@ impl Drop for Charge<'_> {
 
 impl PublishRates {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let (is_set, is_object, state, changed) = Default::default();
-        Self { clock, is_set, is_object, state, changed }
+        Self {
+            clock,
+            is_set: Default::default(),
+            is_object: Default::default(),
+            state: Default::default(),
+            changed: Default::default(),
+        }
     }
 
     pub(crate) fn set_class(&self, class: StorageClass) {
@@ -119,7 +124,7 @@ impl PublishRates {
             if count > 0 && next.min(allowed) != next {
                 break;
             }
-            count = count + 1;
+            count += 1;
             total = next;
         }
         (count, total)

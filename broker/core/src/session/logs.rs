@@ -5,8 +5,8 @@ use crate::error::TopicError;
 use crate::quota::Amount;
 use crate::reply::Reply;
 use crate::topic::{
-    Activation, Appended, BatchRefusal, Client, CopiedAt, IndexedCursor, LogReader, NewBatch, NewOwner,
-    ProducerSink, ProducerSpec, SequenceIds, TopicHandle,
+    Activation, Append, Appended, BatchRefusal, Client, CopiedAt, IndexedCursor, LogReader, NewBatch,
+    NewOwner, ProducerSink, ProducerSpec, SequenceIds, TopicHandle,
 };
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -185,13 +185,15 @@ impl Appender {
         let has_overtaken =
             rates.is_set() && !self.is_closed() && rates.admit(amount, options.continues_request).await;
         let permit = rates.budget(budget).take(amount.bytes).await;
-        topic.append(
-            (*key, self.role.clone()),
+        topic.append(Append {
+            producer: *key,
+            role: self.role.clone(),
             batch,
-            (options.may_be_first, options.copied_at),
+            may_be_first: options.may_be_first,
+            copied_at: options.copied_at,
             permit,
             reply,
-        );
+        });
         !has_overtaken
     }
 }

@@ -177,7 +177,7 @@ impl SharedLog {
         }
         let id = Rng::from_system().next_u64();
         let formats = &core.topics.context.formats;
-        formats.split((kind, payload), id, core.clock().wall_ms(), config.max_message() / 2)
+        formats.split(kind, payload, id, core.clock().wall_ms(), config.max_message() / 2)
     }
 
     /// Deletes the topic, unless it has a subscription or a client.

@@ -120,11 +120,15 @@ impl<C: Coordinator> StateTable<C> {
         table: Table,
         start: impl Fn(Arc<Shard>, Rows) -> Result<Arc<C>, TopicError> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (loaded, released, deadlines) = Default::default();
         let this = Arc::new_cyclic(|this| Self {
             topics: core.topics.clone(),
             start: Box::new(start),
-            shards: Mutex::new(Shards { loaded, released, deadlines, last_release: None }),
+            shards: Mutex::new(Shards {
+                loaded: Default::default(),
+                released: Default::default(),
+                deadlines: Default::default(),
+                last_release: None,
+            }),
             scheduled: Notify::new(),
             this: this.clone(),
         });

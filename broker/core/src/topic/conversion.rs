@@ -108,13 +108,12 @@ pub(super) async fn convert_readable(
 ) -> Result<Converted, ReadError> {
     let first = entries.iter().find(|read| read.entry.header.kind != to).map(|read| read.position);
     let Some(first) = first.filter(|_| converts_schemas(&context.namespaces, topic)) else {
-        return convert_step(context, entries, (origin, to), None).await;
+        return convert_step(context, entries, origin, to, None).await;
     };
     let dictionaries = &context.conversions.1;
     let mut dictionary = dictionaries.get(first.ledger, context.clock.mono());
     loop {
-        let converted =
-            convert_step(context, entries.clone(), (origin, to), Some(dictionary.clone())).await?;
+        let converted = convert_step(context, entries.clone(), origin, to, Some(dictionary.clone())).await?;
         if converted.unknown.is_empty() {
             return Ok(converted);
         }
@@ -127,26 +126,28 @@ pub(super) async fn convert_readable(
 async fn convert_step(
     context: &Arc<TopicContext>,
     entries: Vec<ReadEntry>,
-    (origin, to): (Origin, Kind),
+    origin: Origin,
+    to: Kind,
     dictionary: Option<Dictionary>,
 ) -> Result<Converted, ReadError> {
     let foreign = entries.iter().filter(|read| read.entry.header.kind != to);
     let sizes =
         foreign.filter_map(|read| context.formats.inspect(read, false)).map(|it| it.unpacked_bytes as usize);
     if sizes.sum::<usize>() < INLINE_BYTES {
-        return Ok(convert_now(context, entries, (origin, to), dictionary));
+        return Ok(convert_now(context, entries, origin, to, dictionary));
     }
     let first = entries[0].position;
     let shared = context.clone();
     let converted =
-        context.background.run(async move { convert_now(&shared, entries, (origin, to), dictionary) });
+        context.background.run(async move { convert_now(&shared, entries, origin, to, dictionary) });
     Box::pin(converted).await.map_err(|_| ReadError::Unavailable(first))
 }
 
 fn convert_now(
     context: &TopicContext,
     entries: Vec<ReadEntry>,
-    (origin, to): (Origin, Kind),
+    origin: Origin,
+    to: Kind,
     dictionary: Option<Dictionary>,
 ) -> Converted {
     let cache = (origin == Origin::Log).then_some(&context.conversions);

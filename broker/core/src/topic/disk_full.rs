@@ -98,8 +98,8 @@ mod tests {
         while now < Mono::ZERO + Duration::from_secs(60) {
             assert_eq!(backoff.remaining(&full, now, &|| false), None);
             let failure = backoff.failed(&full, now);
-            failures = failures + 1;
-            logged = logged + u32::from(failure.should_log);
+            failures += 1;
+            logged += u32::from(failure.should_log);
             assert_eq!(backoff.remaining(&full, now, &|| false), Some(failure.pause));
             assert_eq!(backoff.remaining(&topic("other"), now, &|| true), None);
             now += failure.pause;

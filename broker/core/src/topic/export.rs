@@ -61,7 +61,7 @@ pub(crate) async fn chunk(handle: &TopicHandle, read: Read) -> Result<(Chunk, Ve
     // Lost entries need the entry after them.
     while next < end && (out.body.len() < CHUNK_BYTES || lost.is_some()) {
         let limit = CHUNK_BYTES.saturating_sub(out.body.len());
-        next = match topic.ask(move |topic, reply| step(topic, read, (next, limit), reply)).await? {
+        next = match topic.ask(move |topic, reply| step(topic, read, next, limit, reply)).await? {
             Step::Continue(at) | Step::Read(Err(ReadError::Trimmed(at))) => at.max(next),
             Step::Offloaded(ledger, after) => {
                 out.offloaded(&ledger);
@@ -98,7 +98,7 @@ enum Step {
     Read(Result<Vec<ReadEntry>, ReadError>),
 }
 
-fn step(topic: &mut TopicState, read: Read, (from, bytes): (Position, usize), reply: Reply<Step>) {
+fn step(topic: &mut TopicState, read: Read, from: Position, bytes: usize, reply: Reply<Step>) {
     let cluster =
         topic.context.tier.as_ref().filter(|_| read.refers_to_offloaded).map(|it| it.cluster.clone());
     let ledgers = match ledgers_of(topic, read.topic) {

@@ -2,7 +2,7 @@
 
 use super::continuation::{Continuation, Resume};
 use super::idle::Usage;
-use super::indexed::{Appended, BatchRefusal, CopiedAt, NewBatch, batch_index};
+use super::indexed::batch_index;
 use super::message::Message;
 use super::publisher::{Append, Publish};
 use super::request::{
@@ -123,23 +123,8 @@ impl TopicHandle {
         ready.await
     }
 
-    pub(crate) fn append(
-        &self,
-        (producer, role): (ProducerKey, Arc<str>),
-        batch: NewBatch,
-        (may_be_first, copied_at): (Option<bool>, Option<CopiedAt>),
-        permit: PublishPermit,
-        reply: Reply<Result<Appended, BatchRefusal>>,
-    ) {
-        self.mailbox.put(Message::Append(Box::new(Append {
-            producer,
-            role,
-            batch,
-            may_be_first,
-            copied_at,
-            permit,
-            reply,
-        })));
+    pub(crate) fn append(&self, append: Append) {
+        self.mailbox.put(Message::Append(Box::new(append)));
     }
 
     pub(crate) fn marker(&self, from: String, marker: Marker) {

@@ -75,6 +75,7 @@ pub use indexed::{
 };
 pub(crate) use offloader::footers::IndexingReader;
 pub(crate) use offloader::restore;
+pub(crate) use publisher::Append;
 pub use request::*;
 pub(crate) use set_aside::UNREADABLE_SUBSCRIPTION;
 pub use sink::*;

@@ -8,15 +8,12 @@ use super::memory_log::MemoryLog;
 use super::message::Message;
 use super::request::{AdminRequest, ConsumerSpec, InitialPosition};
 use super::subscriptions::drop_undelivered;
-use super::task::{RecordChange, TopicMailbox, TopicTask};
+use super::task::{LoadedTopic, RecordChange, TopicMailbox, TopicTask};
 use crate::error::TopicError;
 use crate::policies::{BacklogRules, TopicPolicies};
-use crate::quota::TopicSize;
 use crate::reply::Reply;
 use geminga_broker_catalog::{Namespaces, NonPersistentRecords};
 use geminga_broker_cluster::ownership::Grant;
-use geminga_broker_cluster::placement::TopicLoad;
-use geminga_broker_storage::cursor::CursorLog;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_common::clock::Mono;
 use geminga_common::metadata::Compare;
@@ -43,15 +40,13 @@ pub(super) struct NonPersistent {
 
 pub(crate) fn new_task(
     context: Arc<TopicContext>,
-    name: &TopicName,
     namespaces: &Namespaces,
     grant: &Grant,
-    usage: (TopicSize, TopicLoad),
-    cursors: CursorLog,
+    loaded: LoadedTopic,
 ) -> Box<TopicTask> {
     let mailbox = TopicMailbox::new();
     let log = MemoryLog::new(mailbox.mailbox.clone(), context.clock.wall_ms());
-    let mut task = TopicTask::new(context, name.clone(), mailbox, log, usage, cursors, Default::default());
+    let mut task = TopicTask::new(context, mailbox, log, loaded);
     let namespaces = namespaces.clone();
     let guard = grant.guard.clone();
     task.non_persistent = Some(Box::new(NonPersistent { namespaces, guard, published: 0, free_at: None }));

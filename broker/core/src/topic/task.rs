@@ -55,6 +55,16 @@ const SLEEP_MAX: Duration = Duration::from_hours(365 * 24);
 /// The longest that new clients wait while a topic that was just loaded checks its backlog.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What loading a topic produces, besides its log.
+pub(crate) struct LoadedTopic {
+    pub(crate) name: TopicName,
+    pub(crate) size: TopicSize,
+    pub(crate) load: TopicLoad,
+    pub(crate) cursors: CursorLog,
+    pub(crate) subscriptions: cursor::log::Subscriptions,
+    pub(crate) attachments: Attachments,
+}
+
 /// The mailbox of a topic that is being loaded. The managed ledger needs it before the task can be built.
 pub(crate) struct TopicMailbox {
     pub(super) mailbox: Mailbox<Message>,
@@ -150,13 +160,11 @@ impl TopicTask {
     /// of it, and there are many topics.
     pub(crate) fn new(
         context: Arc<TopicContext>,
-        name: TopicName,
         TopicMailbox { mailbox, inbox }: TopicMailbox,
         ledger: impl TopicLog + 'static,
-        (size, load): (TopicSize, TopicLoad),
-        cursors: CursorLog,
-        (stored, attachments): (cursor::log::Subscriptions, Attachments),
+        loaded: LoadedTopic,
     ) -> Box<Self> {
+        let LoadedTopic { name, size, load, cursors, subscriptions, attachments } = loaded;
         // Subscribe to policy changes before reading the policies, so that no change is missed.
         let policy_changes = context.policies.changes();
         let mut topic = TopicState::new(
@@ -178,7 +186,8 @@ impl TopicTask {
             subscriptions: Subscriptions::new(
                 &topic,
                 cursors,
-                (stored, &attachments),
+                subscriptions,
+                &attachments,
                 resume(&mailbox, Message::Subscriptions),
             ),
             delivery: Delivery::new(&topic, mailbox.clone()),

@@ -220,8 +220,10 @@ impl<R> Buffer<R> {
     /// Records acknowledgements of a transaction, all or none. `acks` is the state of their subscription.
     pub(crate) fn acknowledge(
         &mut self,
-        (id, owner): (TransactionId, &str),
-        (cursor, acks): (Cursor, &AckState),
+        id: TransactionId,
+        owner: &str,
+        cursor: Cursor,
+        acks: &AckState,
         is_cumulative: bool,
         entries: Vec<(Position, Batch)>,
     ) -> Result<(), TransactionError> {

@@ -34,8 +34,8 @@ impl<C> Backlog<C> {
 
     pub(super) fn insert(&mut self, lane: Lane, index: u64, size: u32) {
         if self.lanes.entry(lane).or_default().insert(index) && matches!(lane, Lane::Ready(_)) {
-            self.ready = self.ready + 1;
-            self.ready_bytes = self.ready_bytes + u64::from(size);
+            self.ready += 1;
+            self.ready_bytes += u64::from(size);
         }
     }
 
@@ -44,7 +44,7 @@ impl<C> Backlog<C> {
         let Some(indexes) = self.lanes.get_mut(&lane) else { return };
         if indexes.remove(index) && matches!(lane, Lane::Ready(_)) {
             let size = size.filter(|_| self.ready > 1).map_or(self.ready_bytes / self.ready, u64::from);
-            self.ready = self.ready - 1;
+            self.ready -= 1;
             self.ready_bytes = self.ready_bytes.saturating_sub(size);
         }
         if indexes.is_empty() {

@@ -125,7 +125,7 @@ impl<S> Consumers<S> {
     pub fn credit(&mut self, id: ConsumerId, messages: u32, bytes: i64) {
         self.update(id, |Consumer { demand, .. }| {
             demand.messages = demand.messages.saturating_add(messages);
-            demand.bytes = demand.bytes + bytes;
+            demand.bytes += bytes;
         });
     }
 

@@ -171,7 +171,7 @@ impl Topic {
         Ok(Receiver::new(self.subscribe(client, options, true).await?, lease))
     }
 
-    fn call(&self, (partition, count): (u32, u32), creation: Creation, request: Request) -> Call {
+    fn call(&self, partition: u32, count: u32, creation: Creation, request: Request) -> Call {
         let topic = self.name.clone();
         let origin = Origin::default();
         let open = Open { topic, partition, origin, creation, role: Role::Administer };
@@ -181,7 +181,7 @@ impl Topic {
     /// Calls every partition. A subscription counts as missing only if no partition has it.
     async fn call_all(&self, call: AdminCall) -> Result<Vec<Response>> {
         let count = self.partitions(false).await?;
-        let call = |index| self.call((index, count), Creation::Never, Request::Admin(call.clone()));
+        let call = |index| self.call(index, count, Creation::Never, Request::Admin(call.clone()));
         let mut answers: Vec<_> =
             futures::stream::iter(0..count.max(1)).map(call).buffered(CALLS_MAX).collect().await;
         let is_found =
@@ -202,7 +202,7 @@ impl Topic {
             }
             count => (count?, Creation::ByPolicy),
         };
-        self.call((0, count), creation, Request::Ping).await.map(drop)
+        self.call(0, count, creation, Request::Ping).await.map(drop)
     }
 
     /// Has the topic deleted once it has no client and no subscription, unless it has its own policy for that.
@@ -290,9 +290,7 @@ impl Topic {
     pub async fn subscription_properties(&self, name: &SubscriptionName) -> Result<Option<Properties>> {
         self.authorize(TopicOperation::Consume, Some(name))?;
         let count = self.owners.core.catalog().partitioned(&self.name).map_or(0, |it| it.partitions);
-        match self
-            .call((0, count), Creation::Never, Request::Admin(AdminCall::Properties(name.clone())))
-            .await
+        match self.call(0, count, Creation::Never, Request::Admin(AdminCall::Properties(name.clone()))).await
         {
             Ok(Response::Properties(properties)) => Ok(Some(properties)),
             Ok(_) | Err(LeaseError::SubscriptionNotFound(_) | LeaseError::TopicNotFound(_)) => Ok(None),
@@ -339,10 +337,7 @@ impl Topic {
         }
         let request =
             Request::Admin(AdminCall::CancelDelayed(position, (property.0.into(), property.1.into())));
-        Ok(matches!(
-            self.call((partition, count), Creation::Never, request).await?,
-            Response::Cancelled(true)
-        ))
+        Ok(matches!(self.call(partition, count, Creation::Never, request).await?, Response::Cancelled(true)))
     }
 }
 

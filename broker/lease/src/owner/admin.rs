@@ -17,7 +17,8 @@ const RECOUNT_MAX: u64 = 100_000;
 
 /// Answers the link's only request. After a temporary error, the handle repeats it.
 pub(super) async fn serve(
-    (session, open): (&Session, &Open),
+    session: &Session,
+    open: &Open,
     topic: &LeasedTopic,
     background: &LowPriorityPool,
     inbox: Inbox<Option<Command>>,

@@ -16,7 +16,8 @@ pub(super) type Commands = (Mailbox<Option<Command>>, Inbox<Option<Command>>);
 pub(super) async fn serve(
     log: &SharedLog,
     arrival: Arrival,
-    (partition, keeps_unclaimed): (u32, bool),
+    partition: u32,
+    keeps_unclaimed: bool,
     (commands, inbox): Commands,
     outlet: &Arc<Outlet>,
 ) -> Result<()> {

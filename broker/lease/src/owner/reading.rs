@@ -2,7 +2,7 @@
 
 use crate::entry::deliveries;
 use crate::error::{LeaseError, Result};
-use crate::link::{Command, CursorRequest, Open, Outlet, ReadRequest, Request, Response};
+use crate::link::{Command, CursorRequest, Open, Outlet, ReadRequest, Request, Response, Role};
 use crate::types::{Delivery, Fetch, Fetched};
 use geminga_broker_core::filter::Filter;
 use geminga_broker_core::format::NATIVE;
@@ -11,7 +11,6 @@ use geminga_broker_core::session::{Logs, SharedLog};
 use geminga_broker_core::topic::{Bounds, Client, IndexedCursor, LogQuery, LogReader, Presence, ReadEntry};
 use geminga_broker_core::{Session, TopicError};
 use geminga_common::clock::Clock;
-use geminga_common::names::SubscriptionName;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,27 +28,31 @@ const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
 type CursorJob = Option<(Option<u64>, CursorRequest)>;
 
 pub(super) async fn serve(
-    (session, open, clock): (&Session, &Open, &dyn Clock),
-    (log, subscription, client): (&SharedLog, Option<SubscriptionName>, Arc<dyn Client>),
+    session: &Session,
+    open: &Open,
+    clock: &dyn Clock,
+    log: &SharedLog,
+    client: Arc<dyn Client>,
     inbox: Inbox<Option<Command>>,
     outlet: &Outlet,
 ) -> Result<()> {
-    let (reader, cursor) = match subscription {
-        Some(name) => (log.reader().await?, Some(Logs(session).cursor(&open.topic, name).await?)),
-        None => (Logs(session).describe(&open.topic).await?, None),
+    let (reader, cursor) = match &open.role {
+        Role::Read(Some(name)) => {
+            (log.reader().await?, Some(Logs(session).cursor(&open.topic, name.clone()).await?))
+        }
+        _ => (Logs(session).describe(&open.topic).await?, None),
     };
-    let (entries, messages, filter, unreported) = Default::default();
     let presence = cursor.as_ref().map(|it| it.presence(client));
     let mut reading = Reading {
         reader,
         clock,
         partition: open.partition,
-        entries,
-        messages,
+        entries: Default::default(),
+        messages: Default::default(),
         span: 0..0,
-        filter,
+        filter: Default::default(),
         presence,
-        unreported,
+        unreported: Default::default(),
         report_at: Instant::now(),
     };
     let (jobs, taken) = mailbox();

@@ -78,10 +78,13 @@ impl Owners {
     ) -> Result<()> {
         let log = self.load(session, open).await?;
         match open.role {
-            Role::Read(ref name) => {
+            Role::Read(_) => {
                 reading::serve(
-                    (session, open, &**self.core.clock()),
-                    (&log, name.clone(), self.client(open)),
+                    session,
+                    open,
+                    &**self.core.clock(),
+                    &log,
+                    self.client(open),
                     commands.1,
                     outlet,
                 )
@@ -90,10 +93,10 @@ impl Owners {
             }
             Role::Publish { keeps_unclaimed, is_mover } => {
                 let arrival = if is_mover { Arrival::Moved } else { Arrival::New };
-                publishing::serve(&log, arrival, (open.partition, keeps_unclaimed), commands, outlet).await
+                publishing::serve(&log, arrival, open.partition, keeps_unclaimed, commands, outlet).await
             }
             _ => {
-                admin::serve((session, open), &log.leased(), self.core.background(), commands.1, outlet)
+                admin::serve(session, open, &log.leased(), self.core.background(), commands.1, outlet)
                     .boxed()
                     .await
             }
@@ -127,7 +130,7 @@ impl Owners {
             // The task serves all links of the subscription. Each was authorized when it attached.
             let session = Session::internal(&self.core, open.topic.namespace());
             let topic = self.load(&session, &open).await?.leased();
-            Task::open(self.core.clone(), topic, self.client(&open), (&open, &consume), inputs).await
+            Task::open(self.core.clone(), topic, self.client(&open), &open, &consume, inputs).await
         };
         match task.boxed().await {
             Ok(task) => task.run(&inbox).await,

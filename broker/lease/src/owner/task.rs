@@ -42,7 +42,8 @@ impl Task {
         core: Arc<Core>,
         topic: LeasedTopic,
         client: Arc<dyn Client>,
-        (open, Consume { options, resume_at, is_standing }): (&Open, &Consume),
+        open: &Open,
+        Consume { options, resume_at, is_standing }: &Consume,
         inputs: Mailbox<Input>,
     ) -> Result<Self> {
         let SubscribeOptions { name, durable: is_durable, fifo: is_fifo, start } = options.clone();
@@ -59,20 +60,19 @@ impl Task {
             is_durable,
             inputs,
         };
-        let queue = topic.work(client, (name, kind, (!is_durable).then_some(position)), leasing).await?;
+        let queue = topic.work(client, name, kind, (!is_durable).then_some(position), leasing).await?;
         if *is_standing {
             queue.run(|work| engine::shorten(work, EARLIER_HOLDER));
         }
         topic.claim().await?;
-        let (links, requests, filter) = Default::default();
         let options = options.clone();
         Ok(Self {
             topic,
             options,
             queue,
-            links,
-            requests,
-            filter,
+            links: Default::default(),
+            requests: Default::default(),
+            filter: Default::default(),
             position,
             started_at: Instant::now(),
             is_used: true,

@@ -104,7 +104,8 @@ fn refused(builder: &MicrosoftAzureBuilder) -> Option<&'static str> {
 impl Azure {
     pub(super) fn open(
         config: &Config,
-        (container, prefix): (&str, &str),
+        container: &str,
+        prefix: &str,
         clock: Arc<dyn Clock>,
         connector: ThrottledConnector,
         pool: LowPriorityPool,
@@ -323,7 +324,7 @@ impl BlobStore for Azure {
         let is_object = move |found: &ObjectMeta| {
             found.size > 0 && behind.as_ref().is_none_or(|behind| found.location > *behind)
         };
-        requests::list(&self.store, (&self.prefix, prefix), after, limit, is_object)
+        requests::list(&self.store, &self.prefix, prefix, after, limit, is_object)
     }
 }
 

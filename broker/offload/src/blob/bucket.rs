@@ -198,7 +198,7 @@ impl<S: ObjectStore + MultipartStore> BlobStore for Bucket<S> {
         after: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Vec<ListedObject>> {
-        requests::list(&self.store, (&self.prefix, prefix), after, limit, |_| true)
+        requests::list(&self.store, &self.prefix, prefix, after, limit, |_| true)
     }
 }
 

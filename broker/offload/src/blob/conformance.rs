@@ -278,7 +278,8 @@ async fn real_s3_rejects_late_presigned_requests() {
     let Some(config) = real("s3", "GEMINGA_TEST_S3", "late") else { return };
     let s3 = s3::open(
         &config,
-        ("conformance", "late"),
+        "conformance",
+        "late",
         SystemClock::shared(),
         connector(&config),
         LowPriorityPool::inline(),
@@ -297,7 +298,8 @@ async fn real_google_rejects_late_presigned_requests() {
     let Some(config) = real("gs", "GEMINGA_TEST_GOOGLE", "late") else { return };
     let gcs = gcs::open(
         &config,
-        ("conformance", "late"),
+        "conformance",
+        "late",
         SystemClock::shared(),
         connector(&config),
         LowPriorityPool::inline(),
@@ -316,7 +318,8 @@ async fn real_azure_rejects_late_presigned_requests() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "late") else { return };
     let azure = Azure::open(
         &config,
-        ("conformance", "late"),
+        "conformance",
+        "late",
         SystemClock::shared(),
         connector(&config),
         LowPriorityPool::inline(),
@@ -335,7 +338,8 @@ async fn real_azure_completes_an_upload_only_over_its_own_marker() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "mark") else { return };
     let azure = Azure::open(
         &config,
-        ("conformance", "mark"),
+        "conformance",
+        "mark",
         SystemClock::shared(),
         connector(&config),
         LowPriorityPool::inline(),

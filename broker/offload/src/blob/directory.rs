@@ -285,7 +285,7 @@ impl BlobStore for Directory {
                 Err(BlobError::NotFound(_)) => return Ok(Vec::new()),
                 files => files?,
             };
-            let mut found = requests::list(&files, ("", prefix), after, usize::MAX, |_| true).await?;
+            let mut found = requests::list(&files, "", prefix, after, usize::MAX, |_| true).await?;
             found.truncate(limit);
             Ok(found)
         }

@@ -86,7 +86,8 @@ fn without_credentials(builder: &GoogleCloudStorageBuilder, of_gcloud: bool) -> 
 /// The settings or credentials are invalid.
 pub(super) fn open(
     config: &Config,
-    (bucket, prefix): (&str, &str),
+    bucket: &str,
+    prefix: &str,
     clock: Arc<dyn Clock>,
     connector: ThrottledConnector,
     pool: LowPriorityPool,

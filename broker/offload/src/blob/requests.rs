@@ -178,7 +178,8 @@ pub(super) fn remove<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str)
 /// `root`.
 pub(super) fn list<'a>(
     objects: &'a dyn ObjectStore,
-    (root, prefix): (&'a str, &'a str),
+    root: &'a str,
+    prefix: &'a str,
     after: Option<&'a str>,
     limit: usize,
     include: impl Fn(&ObjectMeta) -> bool + Send + 'a,

@@ -109,7 +109,8 @@ fn without_credentials(builder: &AmazonS3Builder) -> Option<String> {
 /// The settings or credentials are invalid.
 pub(super) fn open(
     config: &Config,
-    (bucket, prefix): (&str, &str),
+    bucket: &str,
+    prefix: &str,
     clock: Arc<dyn Clock>,
     connector: ThrottledConnector,
     pool: LowPriorityPool,

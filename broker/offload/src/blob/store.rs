@@ -52,16 +52,16 @@ pub(crate) fn open_shared(
         return Ok(Arc::new(Directory::open(rest, clock)));
     }
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let at = (bucket, prefix.trim_matches('/'));
+    let prefix = prefix.trim_matches('/');
     if bucket.is_empty() || !["s3", "gs", "az"].contains(&scheme) {
         return Err(unsupported());
     }
-    if Path::from(at.1).as_ref() != at.1 {
-        return Err(SetUpError::Prefix(redact_url(at.1)));
+    if Path::from(prefix).as_ref() != prefix {
+        return Err(SetUpError::Prefix(redact_url(prefix)));
     }
-    let prefix = &config.env_prefix;
-    if !prefix.is_empty() && variables(config).is_empty() {
-        let why = format!("no environment variable starts with {prefix}. Set them, or remove env_prefix");
+    let env_prefix = &config.env_prefix;
+    if !env_prefix.is_empty() && variables(config).is_empty() {
+        let why = format!("no environment variable starts with {env_prefix}. Set them, or remove env_prefix");
         return Err(SetUpError::Credentials(why));
     }
     let counted = Metered::new(meters.clone(), bucket, &config.endpoint, pool.clone());
@@ -74,9 +74,9 @@ pub(crate) fn open_shared(
     let floor = if priority == Priority::Log { LOG_RATE_FLOOR } else { 0.0 };
     let connector = ThrottledConnector::new(clock.clone(), controlled).with_floor(floor);
     let store: Arc<dyn BlobStore> = match scheme {
-        "s3" => Arc::new(s3::open(config, at, clock, connector, pool)?),
-        "gs" => Arc::new(gcs::open(config, at, clock, connector, pool)?),
-        _ => Arc::new(Azure::open(config, at, clock, connector, pool)?),
+        "s3" => Arc::new(s3::open(config, bucket, prefix, clock, connector, pool)?),
+        "gs" => Arc::new(gcs::open(config, bucket, prefix, clock, connector, pool)?),
+        _ => Arc::new(Azure::open(config, bucket, prefix, clock, connector, pool)?),
     };
     Ok(store)
 }

@@ -87,8 +87,8 @@ pub(super) fn seal(part: PartId, blocks: &[(u32, Bytes)]) -> (AlignedBuf, Extent
         out[row + 4..row + 8].copy_from_slice(&(block.len() as u32).to_le_bytes());
         out[at..at + block.len()].copy_from_slice(block);
         header.push((*nth, at as u32, block.len() as u32));
-        row = row + ROW_LEN;
-        at = at + block.len();
+        row += ROW_LEN;
+        at += block.len();
     }
     let crc = checksum(&out[..begin]);
     out[28..32].copy_from_slice(&crc.to_le_bytes());

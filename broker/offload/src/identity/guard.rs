@@ -77,8 +77,16 @@ impl GuardedStore {
         rng: Rng,
         place: StoreLocation,
     ) -> Self {
-        let (confirmed, checks_done, last_error) = Default::default();
-        Self { blobs, meta, clock, rng: Mutex::new(rng), place, confirmed, checks_done, last_error }
+        Self {
+            blobs,
+            meta,
+            clock,
+            rng: Mutex::new(rng),
+            place,
+            confirmed: Default::default(),
+            checks_done: Default::default(),
+            last_error: Default::default(),
+        }
     }
 
     /// Checks that the store is this cluster's or unused, without claiming an unused one.

@@ -98,7 +98,7 @@ impl Cache {
             Slot::Cached { block, bytes, priority } => {
                 if priority.is_unread() {
                     *priority = Priority::Cold;
-                    self.unread_bytes = self.unread_bytes - *bytes;
+                    self.unread_bytes -= *bytes;
                 } else {
                     *priority = Priority::Hot;
                 }

@@ -82,7 +82,7 @@ impl ReaderInner {
         let rows = inside(&footer.rows, &range);
         if let (Ok((bytes, _permit)), Some(first)) = (blocks, footer.rows[rows.clone()].first()) {
             let bytes = bytes.slice((first.offset - range.start) as usize..);
-            self.cache_blocks(target, &key, &bytes, (rows.start, &footer.rows[rows]), None).await;
+            self.cache_blocks(target, &key, &bytes, rows.start, &footer.rows[rows], None).await;
         }
         Ok(footer)
     }
@@ -110,7 +110,7 @@ impl ReaderInner {
         self.meters.read_back(target.topic, begun, true, footer.is_ok().then_some(shape.size));
         let (footer, bytes) = footer?;
         let tail = bytes.slice(shape.footer_offset as usize..);
-        self.cache_blocks(target, key, &bytes.slice(HEADER_LEN..), (0, &footer.rows), Some(tail)).await;
+        self.cache_blocks(target, key, &bytes.slice(HEADER_LEN..), 0, &footer.rows, Some(tail)).await;
         Ok(footer)
     }
 
@@ -121,7 +121,8 @@ impl ReaderInner {
         target: Target,
         key: &str,
         bytes: &Bytes,
-        (first, rows): (usize, &[Row]),
+        first: usize,
+        rows: &[Row],
         index: Option<Bytes>,
     ) {
         let mut assembler = BlockAssembler::new(rows);

@@ -247,9 +247,9 @@ impl Reader {
         let from = footer.block_of(first).ok_or_else(gone)?;
         let last = last.min(EntryId(footer.entries - 1));
         let to = footer.block_of(last).ok_or_else(gone)? + 1;
-        let wanted = self.prepare(target, &footer, (from..to, bytes_max as u64), next);
+        let wanted = self.prepare(target, &footer, from..to, bytes_max as u64, next);
         let at_once = bytes_max.min(READ_BYTES_MAX as usize);
-        let entries = self.entries(target, &footer, (first, last), (wanted.clone(), at_once)).await?;
+        let entries = self.entries(target, &footer, first, last, wanted.clone(), at_once).await?;
         let object = target.object.id();
         let behind = entries.last().ok_or_else(gone)?.id.next();
         // The read may have stopped short of `wanted`, so tell read-ahead where the next read will start.
@@ -264,8 +264,10 @@ impl Reader {
         &self,
         target: &Target,
         footer: &Arc<Footer>,
-        (first, last): (EntryId, EntryId),
-        (wanted, bytes_max): (Range<usize>, usize),
+        first: EntryId,
+        last: EntryId,
+        wanted: Range<usize>,
+        bytes_max: usize,
     ) -> Result<Vec<Entry>, ObjectError> {
         let mut entries = Vec::new();
         let mut bytes = 0;

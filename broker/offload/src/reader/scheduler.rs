@@ -22,7 +22,8 @@ impl Reader {
         &self,
         target: &Target,
         footer: &Arc<Footer>,
-        (asked, bytes_max): (Range<usize>, u64),
+        asked: Range<usize>,
+        bytes_max: u64,
         next: &[Target],
     ) -> Range<usize> {
         let object = target.object.id();

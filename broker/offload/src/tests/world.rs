@@ -342,9 +342,9 @@ impl World {
             false => Ok(()),
         };
         let copies = std::future::ready(copies);
-        let wrap = (&self.store, &LowPriorityPool::inline());
+        let pool = LowPriorityPool::inline();
         let unfinished = Unfinished { topic: TOPIC, attempt, ledgers };
-        if let Ok(changes) = unfinished.resolve(wrap, "c", copies, self.clock.wall_ms()).await {
+        if let Ok(changes) = unfinished.resolve(&self.store, &pool, "c", copies, self.clock.wall_ms()).await {
             let _unknown_outcome = handle.change(changes).await;
         }
     }

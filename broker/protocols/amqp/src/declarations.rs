@@ -31,7 +31,9 @@ pub(crate) fn limited(arguments: Option<Arguments>) -> Result<Arguments, Excepti
 
 /// Also adds the namespace's default type. `is_generated` says whether the broker has chosen the name.
 pub(crate) async fn check_queue(
-    (core, namespace, access): (&Core, &NamespaceName, &Access),
+    core: &Core,
+    namespace: &NamespaceName,
+    access: &Access,
     queue: &mut Queue,
     existing: Option<&QueueEntry>,
     is_generated: bool,

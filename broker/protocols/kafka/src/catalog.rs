@@ -231,7 +231,6 @@ impl Catalog {
             return Ok(Some(topics));
         }
         let directory = Box::pin(self.topology.directory(namespace)).await.map_err(|_| UNAVAILABLE)?;
-        let (by_name, by_id, is_used) = Default::default();
         let _learned = self.core.require_level(Level::EXTENDED_STATE, OFFSETS_TOPIC).await;
         let core = self.core.clone();
         let offsets_topic = Arc::new(TopicInfo::of_offsets(namespace));
@@ -240,9 +239,9 @@ impl Catalog {
             directory,
             core,
             offsets_topic,
-            by_name,
-            by_id,
-            is_used,
+            by_name: Default::default(),
+            by_id: Default::default(),
+            is_used: Default::default(),
         });
         self.namespaces.write().insert(namespace.clone(), topics.clone());
         self.close_when_idle(namespace.clone());

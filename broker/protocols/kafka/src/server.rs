@@ -77,14 +77,15 @@ impl KafkaServer {
             let KafkaListeners { sockets, endpoints, named, namespace } = listeners;
             let serve = async {
                 let (named, named_sockets): (Vec<_>, Vec<_>) = named.into_iter().unzip();
-                let ports = self.ports((endpoints, &named), namespace, topic_changes).await;
+                let ports = self.ports(endpoints, &named, namespace, topic_changes).await;
                 let _relayed = connection::serve_relays(self.shared.clone(), ports.clone());
                 let _registration = ports.metrics.register(&core.config().cluster);
                 let _mirrors = Mirrors::start(self.shared.clone(), ports.clone());
                 self.announced.cancel();
                 let named = named.into_iter().map(|it| Some(Arc::new(it))).zip(&named_sockets);
                 let all = sockets.iter().map(|socket| (None, socket)).chain(named);
-                let accepting: Vec<_> = all.map(|it| self.accept(it, &limiter, &ports).boxed()).collect();
+                let accepting: Vec<_> =
+                    all.map(|(named, socket)| self.accept(named, socket, &limiter, &ports).boxed()).collect();
                 futures::future::join_all(accepting).await;
             };
             core.tasks().token().run_until_cancelled(serve).await;
@@ -93,7 +94,8 @@ impl KafkaServer {
 
     pub(crate) async fn ports(
         &self,
-        (endpoints, named): (Endpoints, &[NamedListener]),
+        endpoints: Endpoints,
+        named: &[NamedListener],
         namespace: NamespaceName,
         topic_changes: Box<dyn TopicChanges>,
     ) -> Arc<Ports> {
@@ -114,7 +116,8 @@ impl KafkaServer {
 
     async fn accept(
         &self,
-        (named, listener): (Option<Arc<NamedListener>>, &Listener),
+        named: Option<Arc<NamedListener>>,
+        listener: &Listener,
         limiter: &Arc<ConnectionLimiter>,
         ports: &Arc<Ports>,
     ) {
@@ -135,7 +138,7 @@ impl KafkaServer {
                         let unnamed =
                             if matches!(stream, Stream::Tls(_)) { Entrance::Tls } else { Entrance::Plain };
                         let entrance = named.map_or(unnamed, Entrance::Named);
-                        Box::pin(connection::serve((shared, ports), stream, (entrance, address), &permit))
+                        Box::pin(connection::serve((shared, ports), stream, entrance, address, &permit))
                             .await;
                     }
                 };

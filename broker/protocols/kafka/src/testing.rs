@@ -59,7 +59,7 @@ pub(crate) async fn context(core: Arc<Core>, namespace: &str) -> Context {
     let namespace = NamespaceName::parse(namespace).unwrap();
     let endpoints = Endpoints { plain: Some(Endpoint { host: "localhost".into(), port: 1 }), tls: None };
     Context {
-        ports: server.ports((endpoints, &[]), namespace.clone(), Box::new(RecordChanges)).await,
+        ports: server.ports(endpoints, &[], namespace.clone(), Box::new(RecordChanges)).await,
         shared: server.shared,
         session: Session::unauthenticated(core, "test".into()),
         namespace,

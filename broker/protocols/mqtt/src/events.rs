@@ -22,7 +22,8 @@ pub(crate) fn name(cluster: &str, client_id: &str, event: &str) -> String {
 pub(crate) fn of(
     cluster: &str,
     connect: &Connect,
-    (user, address): (&str, &str),
+    user: &str,
+    address: &str,
     now_ms: u64,
 ) -> Option<[Message; 2]> {
     let message = |event, fields: &Value| {

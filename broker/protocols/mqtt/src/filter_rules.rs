@@ -13,7 +13,7 @@ struct Rule {
 }
 
 impl Rule {
-    fn new(filter: String, (reads, writes): (bool, bool), deny: bool) -> Self {
+    fn new(filter: String, reads: bool, writes: bool, deny: bool) -> Self {
         Self {
             literal: filter.find(['+', '#']).unwrap_or(filter.len()),
             filter: filter.into(),
@@ -90,7 +90,7 @@ impl FilterRules {
         let rule = |(acl, filter): (&Acl, Option<String>)| {
             let reads = may_read && acl.applies_to(Operation::Read);
             let writes = may_write && acl.applies_to(Operation::Write);
-            Some(Rule::new(filter?, (reads, writes), acl.deny))
+            Some(Rule::new(filter?, reads, writes, acl.deny))
         };
         Self(filled().filter_map(rule).collect())
     }
@@ -133,7 +133,7 @@ mod tests {
             let name = path(&["a", "$b", ""]);
             assert!(
                 !is_valid_filter(&a)
-                    || Rule::new(a.clone(), (true, true), false).covers(&name) == matches(&a, &name),
+                    || Rule::new(a.clone(), true, true, false).covers(&name) == matches(&a, &name),
                 "{a} {name}"
             );
             if is_valid_filter(&a) && is_valid_filter(&b) && matches(&b, &name) {

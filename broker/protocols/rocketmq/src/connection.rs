@@ -121,7 +121,7 @@ impl Connection<'_> {
         let namespace = names::namespace(namespace, &self.peer.namespace);
         let tenant = namespace.as_ref().unwrap_or(&self.peer.namespace).tenant();
         let (date, signature) = signed(headers);
-        let credentials = self.peer.credentials(tenant, (access_key, token), [date], &signature);
+        let credentials = self.peer.credentials(tenant, access_key, token, [date], &signature);
         let mut login = WatchedLogin::new(core, credentials, self.peer.client.address()).await?;
         Code::ClientIdRequired.unless(!id.is_empty(), "the header x-mq-client-id is missing")?;
         let namespace = namespace?;

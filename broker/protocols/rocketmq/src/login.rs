@@ -25,7 +25,8 @@ impl Peer {
     pub(crate) fn credentials<'a>(
         &self,
         tenant: &TenantName,
-        (access_key, token): (&str, &str),
+        access_key: &str,
+        token: &str,
         content: impl IntoIterator<Item = &'a [u8]>,
         signature: &[u8],
     ) -> Credentials {
@@ -35,12 +36,9 @@ impl Peer {
                 let (user, secret) = access_key.split_once(':').unwrap_or(("", access_key));
                 Credentials::from_secret(user, secret.as_bytes())
             }
-            (_, "") => signed_credentials(
-                self.deps.core.catalog().logins(),
-                (tenant, access_key),
-                content,
-                signature,
-            ),
+            (_, "") => {
+                signed_credentials(self.deps.core.catalog().logins(), tenant, access_key, content, signature)
+            }
             _ => Credentials::from_secret(access_key, token.as_bytes()),
         }
     }

@@ -127,7 +127,8 @@ impl RocketMqServer {
                         peer,
                         shared,
                         [address, local],
-                        (first, stream.into_inner()),
+                        first,
+                        stream.into_inner(),
                         permit,
                     ))
                     .await;

@@ -26,8 +26,15 @@ pub(super) struct DeadLetters<'a> {
 
 impl<'a> DeadLetters<'a> {
     pub(super) fn new(protocol: &'a dyn Protocol, spec: &'a QueueSpec) -> Self {
-        let (waiting, failed, refused_bytes, storing) = Default::default();
-        Self { protocol, spec, waiting, failed, retry_at: Instant::now(), refused_bytes, storing }
+        Self {
+            protocol,
+            spec,
+            waiting: Default::default(),
+            failed: Default::default(),
+            retry_at: Instant::now(),
+            refused_bytes: Default::default(),
+            storing: Default::default(),
+        }
     }
 
     pub(super) fn is_busy(&self) -> bool {

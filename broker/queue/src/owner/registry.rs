@@ -4,7 +4,7 @@ use super::memory::MemoryLimits;
 use super::placement::remote_owner;
 use super::spill::Spill;
 use super::store::{Durable, Format, Store};
-use super::task::{Idle, Input, Links, Task};
+use super::task::{Idle, Input, Links, OpenedQueue, Task};
 use super::transient::Transient;
 use super::ttls::Ttls;
 use super::writer::Writer;
@@ -158,7 +158,7 @@ impl Owners {
             (None, Store::Transient(Box::new(store)), Ttls::in_memory(&spec.settings))
         };
         let writer = Writer::start(core, spec, protocol.kind(), log);
-        let task = Task::new(core, spec, &*protocol, (store, ttls, events), &writer, links);
+        let task = Task::new(core, spec, &*protocol, OpenedQueue { store, ttls, events }, &writer, links);
         let is_at_home = task.is_at_home;
         let result = tokio::select! {
             biased;

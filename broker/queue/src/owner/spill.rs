@@ -47,8 +47,14 @@ impl Spill {
     pub(super) async fn push(&mut self, index: u64, payload: &[u8], space: [Permit; 2]) -> io::Result<()> {
         let Some(last) = self.segments.values_mut().next_back().filter(|it| it.written < FILE_BYTES) else {
             let file = Arc::new(blocking(&self.pool, tempfile::tempfile).await?);
-            let (messages, buffer) = Default::default();
-            let mut segment = Segment { file, messages, buffer, written: 0, remaining: 0, space };
+            let mut segment = Segment {
+                file,
+                messages: Default::default(),
+                buffer: Default::default(),
+                written: 0,
+                remaining: 0,
+                space,
+            };
             return segment
                 .append(&self.pool, index, payload)
                 .await

@@ -57,10 +57,20 @@ pub(super) async fn serve(
     let writer = &Writer::start(core, spec, protocol.kind(), Some(topic.log.clone()));
     let protocol = &*protocol;
     let traffic = Traffic::new(core.clock().mono());
-    let (consumers, followers) = Default::default();
-    let result = Stream { core, spec, protocol, topic, reader, writer, links, consumers, followers, traffic }
-        .run(inputs)
-        .await;
+    let result = Stream {
+        core,
+        spec,
+        protocol,
+        topic,
+        reader,
+        writer,
+        links,
+        consumers: Default::default(),
+        followers: Default::default(),
+        traffic,
+    }
+    .run(inputs)
+    .await;
     writer.close().await;
     result
 }

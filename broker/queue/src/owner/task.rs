@@ -99,12 +99,19 @@ pub(super) struct Task<'a> {
     end: u64,
 }
 
+/// The messages of a queue, and the channel on which their engine reports.
+pub(super) struct OpenedQueue {
+    pub(super) store: Store,
+    pub(super) ttls: Ttls,
+    pub(super) events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
+}
+
 impl<'a> Task<'a> {
     pub(super) fn new(
         core: &'a Arc<Core>,
         spec: &'a QueueSpec,
         protocol: &'a dyn Protocol,
-        (store, ttls, events): (Store, Ttls, (mpsc::Sender<Event>, mpsc::Receiver<Event>)),
+        OpenedQueue { store, ttls, events }: OpenedQueue,
         writer: &'a Writer,
         links: &'a mut Links,
     ) -> Self {

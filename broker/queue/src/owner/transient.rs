@@ -43,17 +43,16 @@ impl Transient {
         spill: Spill,
         rate: QueueRate,
     ) -> Self {
-        let (in_memory, memory_bytes, last_index, paused_until) = Default::default();
         Self {
             engine,
             protocol,
             budgets,
-            in_memory,
-            memory_bytes,
+            in_memory: Default::default(),
+            memory_bytes: Default::default(),
             spill,
-            last_index,
+            last_index: Default::default(),
             rate,
-            paused_until,
+            paused_until: Default::default(),
             has_warned: false,
         }
     }

@@ -125,7 +125,7 @@ impl<'de> de::SeqAccess<'de> for Members<'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
-        self.0.tag = self.0.tag + 1;
+        self.0.tag += 1;
         self.0.is_single = false;
         seed.deserialize(&mut self.0).map(Some)
     }

@@ -46,9 +46,17 @@ pub(super) fn can_read<'a>(
     writers: &'a JsonSchema,
     budget: &'a mut Budget,
 ) -> Outcome {
-    let (assumed, patterns, path) = Default::default();
     let root = |schema: &'a JsonSchema| Node { value: &schema.documents[0], document: 0 };
-    Walk { readers, writers, budget, assumed, patterns, path, depth: 0 }.accepts(root(readers), root(writers))
+    Walk {
+        readers,
+        writers,
+        budget,
+        assumed: Default::default(),
+        patterns: Default::default(),
+        path: Default::default(),
+        depth: 0,
+    }
+    .accepts(root(readers), root(writers))
 }
 
 impl<'a> Node<'a> {

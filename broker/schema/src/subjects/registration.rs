@@ -138,7 +138,7 @@ pub fn register<'a>(
                     passed = Some((subject.clone(), settings));
                 }
             }
-            let added = add(subjects, &mut change, (name, subject), &submitted.schema, imported).await;
+            let added = add(subjects, &mut change, name, subject, &submitted.schema, imported).await;
             let is_final = if added.is_ok() {
                 subjects.commit(change).await?
             } else {
@@ -193,7 +193,8 @@ async fn store(
 async fn add(
     subjects: &Subjects,
     change: &mut Change,
-    (name, mut subject): (&str, Subject),
+    name: &str,
+    mut subject: Subject,
     schema: &Schema,
     imported: Imported,
 ) -> Result<Version> {

@@ -208,7 +208,7 @@ impl TopicCache {
         let begins_span =
             content.tail.is_empty() || content.span_bytes >= SPAN_BYTES.min(budget.bytes_max / 16);
         if begins_span {
-            content.span = content.span + 1;
+            content.span += 1;
             content.span_bytes = 0;
         }
         let span = content.span;

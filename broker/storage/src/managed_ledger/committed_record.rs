@@ -137,7 +137,7 @@ impl CommittedRecord {
         let ours = self.state.adopt(stored);
         if ours {
             self.revision = revision;
-            self.repairs = self.repairs + 1;
+            self.repairs += 1;
         }
         ours
     }
@@ -207,7 +207,7 @@ impl CommittedRecord {
         next.apply(&update.change);
         let kept = if deletes { &[] } else { &next.side_objects[..] };
         obsolete.garbage.extend(objects::removed(&self.state.side_objects, kept, now, grace_ms));
-        txn.ops.extend(list_writes::ops(&deps.keys, (&self.state, &next), &update.change, now + grace_ms));
+        txn.ops.extend(list_writes::ops(&deps.keys, &self.state, &next, &update.change, now + grace_ms));
         let remaining = if deletes { &[] } else { next.segments() };
         for (ledger, garbage) in
             unreferenced(obsolete.garbage, remaining.iter().map(|segment| &segment.offload))

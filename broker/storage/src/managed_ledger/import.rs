@@ -260,7 +260,7 @@ impl Import {
         next.apply(&plan.change);
         txn.compares.extend(deps.guard.iter().cloned());
         txn.compares.push(Compare::ModRevision(key.clone(), revision));
-        txn.ops.extend(list_writes::ops(&deps.keys, (&state, &next), &plan.change, 0));
+        txn.ops.extend(list_writes::ops(&deps.keys, &state, &next, &plan.change, 0));
         txn.ops.push(Op::put(key, record::encode(&next, Rng::from_system().next_u64())));
         let mut ledgers = plan.removed_side;
         let mut objects = Vec::new();

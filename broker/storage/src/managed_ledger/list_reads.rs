@@ -120,7 +120,7 @@ impl ListReads {
             Ok(_) if read.version.0 != record.repairs && !read.lookup.is_archived() => {}
             Ok(ledgers) => {
                 record.state.list.insert(ledgers);
-                self.since_eviction = self.since_eviction + 1;
+                self.since_eviction += 1;
                 self.is_failing = false;
             }
             Err(ListError::NoPage(_)) if is_committing => {}

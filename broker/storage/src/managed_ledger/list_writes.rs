@@ -22,7 +22,7 @@ pub(super) fn changed_pages(list: &LedgerList, change: &Change) -> BTreeSet<u64>
 
 /// The writes beside the topic record that `change` needs to turn `old` into `new`. Trimmed objects of the archive are
 /// kept until `not_before_ms`.
-pub(super) fn ops(keys: &Keys, (old, new): (&State, &State), change: &Change, not_before_ms: u64) -> Vec<Op> {
+pub(super) fn ops(keys: &Keys, old: &State, new: &State, change: &Change, not_before_ms: u64) -> Vec<Op> {
     let write = |page| {
         let key = keys.ledger_page(old.list_id(), page);
         if new.list.pages().contains(&page) {

@@ -59,7 +59,6 @@ impl Segment {
         closed_ms: u64,
     ) -> Option<Self> {
         let last = ledger.last?;
-        let (offload, before) = Default::default();
         Some(Self {
             ledger: Arc::new(ledger),
             last,
@@ -67,8 +66,8 @@ impl Segment {
             first_index,
             first_publish_ms,
             closed_ms,
-            offload,
-            before,
+            offload: Default::default(),
+            before: Default::default(),
         })
     }
 

@@ -78,14 +78,13 @@ impl Controller {
                 () = super::surplus::run(d) => {}
             }
             d.status.change(|f| {
-                let (stuck, unreachable, statuses) = Default::default();
                 *f = RepairStats {
                     leader: false,
                     due: 0,
                     open_due: 0,
-                    stuck,
-                    unreachable,
-                    statuses,
+                    stuck: Default::default(),
+                    unreachable: Default::default(),
+                    statuses: Default::default(),
                     ..f.clone()
                 }
             });

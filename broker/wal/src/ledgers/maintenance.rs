@@ -18,7 +18,8 @@ const QUIET_ROUNDS: u32 = 10;
 
 pub(super) async fn run(
     cx: &Context,
-    (own, foreign): (&OwnLog, &ForeignLogs),
+    own: &OwnLog,
+    foreign: &ForeignLogs,
     interval: Duration,
     is_leader: impl Fn() -> bool,
 ) {

@@ -94,7 +94,7 @@ impl Router {
     /// returns only if no object store is configured.
     pub async fn maintain(&self, is_leader: impl Fn() -> bool) {
         if let Some(tier) = &self.cx.host.tier {
-            maintenance::run(&self.cx, (&self.own, &self.foreign), tier.config.sweep_interval(), is_leader)
+            maintenance::run(&self.cx, &self.own, &self.foreign, tier.config.sweep_interval(), is_leader)
                 .await;
         }
     }
@@ -130,7 +130,8 @@ impl Router {
 
     async fn read_log(
         self,
-        (wal, ledger): (WalId, LedgerId),
+        wal: WalId,
+        ledger: LedgerId,
         ids: RangeInclusive<EntryId>,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, ReadError> {
@@ -294,7 +295,7 @@ impl Ledgers for Router {
         class: ReadClass,
     ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>> {
         match view.wal {
-            Some(wal) => self.clone().read_log((wal, view.id), first..=last, bytes_max).boxed(),
+            Some(wal) => self.clone().read_log(wal, view.id, first..=last, bytes_max).boxed(),
             None => self.cx.host.bookies.read(view, first, last, bytes_max, class),
         }
     }

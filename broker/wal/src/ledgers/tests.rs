@@ -134,7 +134,7 @@ impl Cluster {
         let listed =
             geminga_offload::blob::BlobStore::list(&self.blobs, "c/wal", None, usize::MAX).await.unwrap();
         let mut listed = listed.into_iter().map(|it| (it.key, it.size)).collect();
-        (crate::check((&*self.meta, &self.blobs), "c", &mut listed, true).await.unwrap(), listed)
+        (crate::check(&*self.meta, &self.blobs, "c", &mut listed, true).await.unwrap(), listed)
     }
 }
 

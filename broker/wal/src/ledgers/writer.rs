@@ -37,15 +37,14 @@ pub(super) struct LedgerWriter {
 
 /// Closes a ledger. Its writer and its recoveries all delete `key`, so only one of them commits.
 pub(super) fn close_plan(view: &LedgerView, key: &str, last: Option<EntryId>, length: u64) -> ClosePlan {
-    let (fragments, repair) = Default::default();
     let closed = ClosedLedger {
         id: view.id,
         last,
         length,
         term: Term(1),
         quorum: view.quorum,
-        fragments,
-        repair,
+        fragments: Default::default(),
+        repair: Default::default(),
         wal: view.wal,
     };
     ClosePlan { closed, compares: vec![Compare::Exists(key.to_owned())], ops: vec![Op::delete(key)] }

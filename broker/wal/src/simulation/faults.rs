@@ -79,7 +79,8 @@ fn request<T: Send + 'static>(
                 sleep(SCRIPTED_PAUSE).map(move |()| pause.end()),
             );
         }
-        let [mut there, mut back] = [world.latency(), world.latency()];
+        let mut there = world.latency();
+        let mut back = world.latency();
         if matches!(fault, Some(2 | 3)) {
             there = Duration::from_millis(scripted.map_or_else(|| world.below(LATE_MS_MAX), |_| LATE_MS_MAX));
         }

@@ -38,7 +38,7 @@ impl Content {
                 let page = Arc::make_mut(slot.get_or_insert_with(|| Arc::new([0; PAGE])));
                 page[within..within + head.len()].copy_from_slice(head);
             }
-            at = at + head.len();
+            at += head.len();
             rest = tail;
         }
     }
@@ -56,8 +56,8 @@ impl Content {
                 Some(page) => out[done..done + part].copy_from_slice(&page[within..within + part]),
                 None => out[done..done + part].fill(0),
             }
-            at = at + part;
-            done = done + part;
+            at += part;
+            done += part;
         }
         Ok(())
     }
@@ -231,7 +231,7 @@ impl Image {
                 content.write(&bytes[at..end], offset + at as u64);
             }
             at = end;
-            number = number + 1;
+            number += 1;
         }
     }
 }

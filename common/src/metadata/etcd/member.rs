@@ -26,8 +26,13 @@ impl Member {
     pub(super) async fn new(url: &str, config: &Config) -> Result<Self, ConnectError> {
         let client = Client::connect([url], Some(config.options())).await;
         let client = client.map_err(|error| ConnectError::Config(format!("{url}: {error}")))?;
-        let (logins, logging_in) = Default::default();
-        Ok(Self { url: url.to_owned(), client, user: config.user.clone(), logins, logging_in })
+        Ok(Self {
+            url: url.to_owned(),
+            client,
+            user: config.user.clone(),
+            logins: Default::default(),
+            logging_in: Default::default(),
+        })
     }
 
     /// Makes a call, without a timeout. If etcd rejects the token, nothing was applied: logs in and repeats

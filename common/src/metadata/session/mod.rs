@@ -68,8 +68,15 @@ impl Session {
     ) -> Result<Self, MetaError> {
         let state = Mutex::new(State::new(settings.ttl));
         let (generation, _) = watch::channel(0);
-        let (ended, is_suspended) = Default::default();
-        let shared = Arc::new(Shared { store, clock, settings, state, generation, ended, is_suspended });
+        let shared = Arc::new(Shared {
+            store,
+            clock,
+            settings,
+            state,
+            generation,
+            ended: Default::default(),
+            is_suspended: Default::default(),
+        });
         shared.begin().await?;
         let keep = Box::pin(shared.clone().keep(tasks.token()));
         tasks.spawn_isolated("session", OnFailure::StopProcess, keep).map_err(|error| {

@@ -98,7 +98,8 @@ fn either_broker_administers_the_partitions_of_both() -> Result<()> {
     let Some(cluster) = Cluster::up("admin calls across brokers")? else { return Ok(()) };
     let second = Second::start_with(&cluster, &[])?;
     let pulsar = [&*cluster.pulsar, &*second.url];
-    let [one, other] = [&*cluster.http, http_url(&second)];
+    let one = &*cluster.http;
+    let other = http_url(&second);
     let at = |suffix: &str| format!("{TOPIC}{suffix}");
     let subscription = format!("/subscription/{SUBSCRIPTION}");
     let retention = r#"{"retentionTimeInMinutes":-1,"retentionSizeInMB":-1}"#;

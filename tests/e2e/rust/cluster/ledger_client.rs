@@ -209,7 +209,7 @@ impl Bare {
                     ensure!(found.id == id && found.verify(view.id), "entry {id} of ledger {}", view.id);
                     ensure!(**found.payload == payload("bare", next), "number {next} has other bytes");
                     id = id.next();
-                    next = next + 1;
+                    next += 1;
                 }
             }
         }

@@ -155,7 +155,7 @@ fn record(client: &str, Delivery { payload, redelivered, count: requeues, .. }: 
     count(if *redelivered { Seen::Redelivered } else { Seen::Delivered });
     let message = &mut SINK.0.lock()[number as usize];
     message.first_deliveries += usize::from(!redelivered);
-    message.deliveries = message.deliveries + 1;
+    message.deliveries += 1;
     message.reloads.1 = reloads();
     check!(
         u64::from(*requeues) < message.deliveries_max(),

@@ -13,6 +13,8 @@ mod losses;
 mod metadata;
 mod stores;
 
+pub(crate) use stores::Fence;
+
 use crate::fake_metadata::Topic;
 use crate::plan::{Plan, Us};
 use bytes::Bytes;

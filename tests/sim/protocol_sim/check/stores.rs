@@ -8,6 +8,14 @@ use geminga_bookie_client::rpc::{Add, BookieRef, ControlError, IdRange, Read, Re
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeSet;
 
+/// A request to fence a ledger, with its place in the order of a bookie's requests.
+pub(crate) struct Fence {
+    pub(crate) ledger: LedgerId,
+    pub(crate) term: Term,
+    pub(crate) from: EntryId,
+    pub(crate) order: u64,
+}
+
 impl Checker {
     /// Checks an add when it is sent. For example, a writer may send only after the previous ledger is
     /// closed.
@@ -118,8 +126,7 @@ impl Checker {
     pub(crate) fn fenced(
         &mut self,
         me: &BookieRef,
-        (ledger, term, from): (LedgerId, Term, EntryId),
-        order: u64,
+        Fence { ledger, term, from, order }: Fence,
         tail: &Tail,
         damaged: bool,
     ) {

@@ -91,7 +91,7 @@ impl World {
             let order = n.arrivals;
             let me = n.me.clone();
             self.check.watermark_told(&me, LedgerId(to));
-            self.take(node, order, (0, 0), Req::Watermark { to: LedgerId(to) });
+            self.take(node, order, 0, 0, Req::Watermark { to: LedgerId(to) });
             self.pump(node);
         }
     }

@@ -3,6 +3,7 @@
 use super::pull::Pull;
 use super::{Flight, Listed, NodeEvent, Refusal};
 use crate::calls::{Outcome, Req};
+use crate::check::Fence;
 use crate::plan::MS;
 use crate::world::World;
 use geminga_bookie::Health;
@@ -11,7 +12,7 @@ use geminga_bookie_client::rpc::{AddError, BookieRef, ControlError, Tail};
 use geminga_common::ids::{EntryId, LedgerId, Term};
 
 impl World {
-    pub(crate) fn node_request(&mut self, node: usize, (call, proc): (u64, usize), to: BookieRef, req: Req) {
+    pub(crate) fn node_request(&mut self, node: usize, call: u64, proc: usize, to: BookieRef, req: Req) {
         if self.nodes[node].steps.is_none() || !self.nodes[node].registered {
             // A call to a bookie that is down is usually refused. Otherwise the whole host is down and it
             // times out.
@@ -24,11 +25,11 @@ impl World {
             self.nodes[node].backlog.push((call, proc, to, req));
             return;
         }
-        self.serve(node, (call, proc), to, req);
+        self.serve(node, call, proc, to, req);
         self.pump(node);
     }
 
-    fn serve(&mut self, node: usize, (call, proc): (u64, usize), to: BookieRef, req: Req) {
+    fn serve(&mut self, node: usize, call: u64, proc: usize, to: BookieRef, req: Req) {
         if self.metadata_are_older() {
             let text =
                 format!("S13: {} serves while metadata are older than what it has seen", self.nodes[node].me);
@@ -58,7 +59,7 @@ impl World {
                 match listed {
                     Ok(listed) => {
                         n.listed.insert(order, listed);
-                        self.take(node, order, (call, proc), req);
+                        self.take(node, order, call, proc, req);
                     }
                     Err(error) => self.reply(node, proc, call, req.failed(error)),
                 }
@@ -72,12 +73,12 @@ impl World {
                 if let Req::Delete { ledger } = req {
                     self.check.delete_sent(ledger);
                 }
-                self.take(node, order, (call, proc), req);
+                self.take(node, order, call, proc, req);
             }
         }
     }
 
-    pub(super) fn take(&mut self, node: usize, order: u64, (call, proc): (u64, usize), req: Req) -> bool {
+    pub(super) fn take(&mut self, node: usize, order: u64, call: u64, proc: usize, req: Req) -> bool {
         let n = &mut self.nodes[node];
         n.flight.insert(order, Flight { call, proc, order, req: req.clone() });
         if n.admit(order, &req) {
@@ -128,7 +129,7 @@ impl World {
                 })
             }
             Req::Fence { ledger, term, from } => {
-                Outcome::Tail(self.fenced(node, (ledger, term, from), control(result)))
+                Outcome::Tail(self.fenced(node, ledger, term, from, control(result)))
             }
             Req::Seal { ledger, last } => {
                 if result.is_ok() {
@@ -173,7 +174,9 @@ impl World {
     fn fenced(
         &mut self,
         node: usize,
-        (ledger, term, from): (LedgerId, Term, EntryId),
+        ledger: LedgerId,
+        term: Term,
+        from: EntryId,
         result: Result<(), ControlError>,
     ) -> Result<Tail, ControlError> {
         let n = &self.nodes[node];
@@ -181,7 +184,7 @@ impl World {
         self.check.control("fence", &result, serving);
         result?;
         let tail = n.steps.as_ref().ok_or(ControlError::Failed)?.tail(ledger, from)?;
-        self.check.fenced(&n.me, (ledger, term, from), n.arrivals, &tail, n.damaged);
+        self.check.fenced(&n.me, Fence { ledger, term, from, order: n.arrivals }, &tail, n.damaged);
         Ok(tail)
     }
 

@@ -87,8 +87,16 @@ struct Search<F> {
 pub(super) fn explore(world: World, most: u64, seed: u64, on_state: impl FnMut(&State)) -> Found {
     let start = world.start;
     let finished = Fingerprints(vec![0; (most + most / 8 + 1) as usize]);
-    let (successors, path, found) = Default::default();
-    let mut search = Search { world, rng: Rng::seeded(seed), finished, on_state, successors, path, found };
+    let found = Default::default();
+    let mut search = Search {
+        world,
+        rng: Rng::seeded(seed),
+        finished,
+        on_state,
+        successors: Default::default(),
+        path: Default::default(),
+        found,
+    };
     loop {
         search.successors.clear();
         search.path.clear();

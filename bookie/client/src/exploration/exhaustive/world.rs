@@ -265,8 +265,14 @@ impl World {
         assert!(bounds.takeovers < 3, "the fingerprint has two bits for the epoch");
         let start = State::new(bounds);
         let compares = !start.record.replacing(String::new(), start.revision).compares.is_empty();
-        let (bookies, callers) = Default::default();
-        Self { start, reduces: true, compares, nobody: intern(Caller::default()), bookies, callers }
+        Self {
+            start,
+            reduces: true,
+            compares,
+            nobody: intern(Caller::default()),
+            bookies: Default::default(),
+            callers: Default::default(),
+        }
     }
 
     /// Applies a step. The error names the invariant that it violates.

@@ -230,7 +230,7 @@ impl Redrive {
             let moved = step.redriven.values().sum::<u64>();
             let skipped = step.skipped.values().sum::<u64>();
             limit = limit.min(done + moved + skipped + step.remaining);
-            done = done + moved;
+            done += moved;
             step.redriven
                 .into_iter()
                 .for_each(|(queue, count)| *total.redriven.entry(queue).or_default() += count);

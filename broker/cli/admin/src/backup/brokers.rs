@@ -28,11 +28,12 @@ pub(super) fn resource(root: &str, namespace: &NamespaceName, topic: Option<&str
 /// Sends a request once, and returns the head and the body of the answer.
 pub(super) async fn exchange<T: Message + Default>(
     client: &Client,
-    target: (Method, &Resource),
+    method: Method,
+    resource: &Resource,
     request: &impl Message,
 ) -> Result<(T, Body)> {
-    let body = if target.0 == Method::GET { Bytes::new() } else { file::seal(request) };
-    let answer = client.transfer(target, TIMEOUT, &|| body.clone().into()).await?;
+    let body = if method == Method::GET { Bytes::new() } else { file::seal(request) };
+    let answer = client.transfer(method, resource, TIMEOUT, &|| body.clone().into()).await?;
     file::open("", &answer).map_err(|error| {
         coded(Code::UNSUPPORTED_VERSION, format_args!("unexpected response from {}: {error}", client.url))
     })
@@ -41,8 +42,9 @@ pub(super) async fn exchange<T: Message + Default>(
 /// Repeats a request while the cluster is unavailable, and returns the head of the answer.
 pub(super) async fn call<T: Message + Default>(
     client: &Client,
-    (method, resource): (Method, &Resource),
+    method: Method,
+    resource: &Resource,
     request: &impl Message,
 ) -> Result<T> {
-    Ok(persist(|| exchange(client, (method.clone(), resource), request)).await?.0)
+    Ok(persist(|| exchange(client, method.clone(), resource, request)).await?.0)
 }

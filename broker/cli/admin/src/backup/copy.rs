@@ -243,7 +243,7 @@ impl Copy<'_> {
     }
 
     async fn fetch(&self, read: Read) -> Result<(Chunk, Body)> {
-        persist(|| exchange(self.client, (Method::POST, self.topic), &read)).await
+        persist(|| exchange(self.client, Method::POST, self.topic, &read)).await
     }
 
     /// Unlike a chunk, the frames end with the range.

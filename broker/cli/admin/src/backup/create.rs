@@ -91,7 +91,7 @@ fn flags(settings: &Settings) -> String {
 
 async fn cluster(client: &Client, scope: &str) -> Result<ClusterImage> {
     let resource = Resource::cluster("backup/cluster").with("scope", scope);
-    let (image, _) = exchange::<ClusterImage>(client, (Method::GET, &resource), &()).await?;
+    let (image, _) = exchange::<ClusterImage>(client, Method::GET, &resource, &()).await?;
     let has_tenant = image.records.iter().any(|it| it.kind == i32::from(RecordKind::Tenant));
     match scope.contains('/') {
         true if image.namespaces.is_empty() => Err(coded(
@@ -176,7 +176,7 @@ impl<'a> Backup<'a> {
                 result => break result,
             }
         };
-        let _expires_anyway = exchange::<()>(self.client, (Method::DELETE, &self.hold), &()).await;
+        let _expires_anyway = exchange::<()>(self.client, Method::DELETE, &self.hold, &()).await;
         let backup = result?;
         for name in &marked {
             self.repository.unmark(name).await?;
@@ -187,7 +187,7 @@ impl<'a> Backup<'a> {
     async fn put_hold(&self, is_renewal: bool) -> Result<()> {
         let hold =
             Hold { scope: self.settings.scope.clone(), copied: self.copied.borrow().clone(), is_renewal };
-        call(self.client, (Method::PUT, &self.hold), &hold).await
+        call(self.client, Method::PUT, &self.hold, &hold).await
     }
 
     async fn renew_hold(&self) -> anyhow::Error {
@@ -244,7 +244,8 @@ impl<'a> Backup<'a> {
             let request = Protections { topics: topics.to_vec(), releases_others: false };
             call::<()>(
                 self.client,
-                (Method::POST, &Resource::cluster("backup/protections").at(self.settings.id)),
+                Method::POST,
+                &Resource::cluster("backup/protections").at(self.settings.id),
                 &request,
             )
             .await?;

@@ -20,7 +20,7 @@ const ATTEMPTS: usize = 5;
 
 /// The staged restores from a place: the name of each namespace in the target, and its name in the backup.
 pub(super) async fn staged_from(client: &Client, place: u64) -> Result<Vec<(NamespaceName, String)>> {
-    let listed = call(client, (Method::GET, &Resource::cluster("restore/namespaces")), &()).await;
+    let listed = call(client, Method::GET, &Resource::cluster("restore/namespaces"), &()).await;
     // Release 0.3 has neither the route nor staged restores.
     let Unfinished { origins } = unless(StatusCode::NOT_FOUND, listed)?.unwrap_or_default();
     let prefix = format!("{STAGED}{place:x} ");
@@ -42,7 +42,7 @@ pub(super) async fn delete(client: &Client, name: &NamespaceName) -> Result<()> 
 }
 
 async fn delete_in_tenant(client: &Client, name: &NamespaceName) -> Result<()> {
-    call::<()>(client, (Method::DELETE, &resource("restore", name, None)), &()).await?;
+    call::<()>(client, Method::DELETE, &resource("restore", name, None), &()).await?;
     let namespace = Resource::namespace(name);
     let mut attempts = 1..ATTEMPTS;
     let policy = json!({ "allowAutoTopicCreation": false });
@@ -61,7 +61,7 @@ async fn delete_in_tenant(client: &Client, name: &NamespaceName) -> Result<()> {
 
 async fn delete_topics(client: &Client, name: &NamespaceName) -> Result<()> {
     let RestoreStatus { partitioned, others, .. } =
-        call(client, (Method::GET, &resource("restore", name, None)), &()).await?;
+        call(client, Method::GET, &resource("restore", name, None), &()).await?;
     let parse =
         |names: Vec<String>| names.iter().map(|it| TopicName::parse(it)).collect::<Result<BTreeSet<_>, _>>();
     let partitioned = parse(partitioned)?;

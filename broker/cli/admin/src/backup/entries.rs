@@ -57,20 +57,21 @@ impl<'a> Entries<'a> {
     }
 
     /// Whether the stream has an entry at this position.
-    pub(super) async fn has(&self, stream: (&str, &Stream), position: Position) -> Result<bool> {
+    pub(super) async fn has(&self, directory: &str, stream: &Stream, position: Position) -> Result<bool> {
         let mut first = None;
         let sink = async |batch: Batch| {
             first = batch.entries.first().map(|entry| entry.position);
             Ok(if first.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         };
-        self.read(stream, Some(position), sink).await?;
+        self.read(directory, stream, Some(position), sink).await?;
         Ok(first == Some(position))
     }
 
     /// Passes on the entries of a stream, from `resumed` on or from its start.
     pub(super) async fn read(
         &self,
-        (directory, stream): (&str, &Stream),
+        directory: &str,
+        stream: &Stream,
         resumed: Option<Position>,
         mut sink: impl Sink,
     ) -> Result<()> {

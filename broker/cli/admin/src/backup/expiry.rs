@@ -72,7 +72,7 @@ impl Expiry {
             }
             Ok(ControlFlow::Continue(()))
         };
-        entries.read((&log_chunks(topic), &topic.log), None, count).await?;
+        entries.read(&log_chunks(topic), &topic.log, None, count).await?;
         Ok(Self { messages, expired })
     }
 }

@@ -88,7 +88,7 @@ impl PointInTime<'_> {
                 first_ms = first_ms.min(entry.timestamp_ms());
                 Ok(ControlFlow::Break(()))
             };
-            self.entries.read((&log_chunks(topic), &topic.log), None, first).await?;
+            self.entries.read(&log_chunks(topic), &topic.log, None, first).await?;
             // The log may start later, because it was trimmed, compacted or restored.
             first_ms = first_ms.min(topic.created_ms);
             Ok(())
@@ -168,7 +168,7 @@ impl PointInTime<'_> {
                 }
                 Ok(ControlFlow::Continue(()))
             };
-            self.entries.read((&log_chunks(topic), &topic.log), None, visit).await
+            self.entries.read(&log_chunks(topic), &topic.log, None, visit).await
         })
         .await?;
         Ok(hidden)
@@ -186,7 +186,7 @@ impl PointInTime<'_> {
                 );
                 Ok(ControlFlow::Continue(()))
             };
-            self.entries.read((&log_chunks(topic), &topic.log), None, visit).await
+            self.entries.read(&log_chunks(topic), &topic.log, None, visit).await
         })
         .await?;
         Ok(later)

@@ -125,7 +125,7 @@ pub(super) async fn run(client: &Client, repository: &Repository, keep: usize) -
         let topics =
             needed.objects.iter().map(|(&topic, &first)| Protection { topic, first, last: 0 }).collect();
         let resource = Resource::cluster("backup/protections").at(settings.id);
-        call::<()>(client, (Method::POST, &resource), &Protections { topics, releases_others: true }).await?;
+        call::<()>(client, Method::POST, &resource, &Protections { topics, releases_others: true }).await?;
     }
     Ok(old.len())
 }

@@ -113,8 +113,15 @@ impl Target {
     }
 }
 
+/// The scope in the backup, and the scope that it is restored as.
+#[derive(Clone, Copy)]
+struct Scopes<'a> {
+    old: &'a str,
+    new: &'a str,
+}
+
 /// Replaces the scope at the start of a name. `None` if the name is outside the scope.
-fn renamed(name: &str, (old, new): (&str, &str)) -> Option<String> {
+fn renamed(name: &str, Scopes { old, new }: Scopes<'_>) -> Option<String> {
     let rest =
         name.strip_prefix(old).filter(|rest| old.is_empty() || rest.is_empty() || rest.starts_with('/'))?;
     Some(format!("{new}{rest}"))
@@ -126,18 +133,13 @@ impl Args {
         let (id, manifest) = self.choose(&repository).await?;
         let settings = repository.settings().await?;
         let old = Some(self.scope.text()).filter(|it| !it.is_empty()).unwrap_or(settings.scope);
-        let scopes = (old.as_str(), self.new_scope(&old)?);
-        let mut targets = self.targets(client, (settings.id, &id), &manifest, scopes).await?;
-        // The namespaces that were staged from an earlier backup, and are not in this one.
-        let obsolete = staged_from(client, settings.id).await?.into_iter().filter_map(|(name, old)| {
-            let is_in_scope = renamed(&old, scopes) == Some(name.to_string());
-            (is_in_scope && !manifest.cluster.namespaces.contains(&old)).then_some(name)
-        });
-        let obsolete: Vec<_> = obsolete.collect();
+        let scopes = Scopes { old: &old, new: self.new_scope(&old)? };
+        let mut targets = self.targets(client, settings.id, &id, &manifest, scopes).await?;
+        let obsolete = obsolete_namespaces(client, settings.id, &manifest, scopes).await?;
         let is_tenant =
-            manifest.cluster.records.iter().any(|it| it.kind() == RecordKind::Tenant && it.name == scopes.0);
+            manifest.cluster.records.iter().any(|it| it.kind() == RecordKind::Tenant && it.name == old);
         if targets.is_empty() && !is_tenant && (obsolete.is_empty() || !self.abort) {
-            return Err(coded(Code::NOT_FOUND, format_args!("backup {id} does not include {}", scopes.0)));
+            return Err(coded(Code::NOT_FOUND, format_args!("backup {id} does not include {old}")));
         }
         client.learn_brokers().await;
         if self.abort {
@@ -150,13 +152,14 @@ impl Args {
         }
         targets.retain(|it| {
             let is_done = !self.overwrite && it.status.finished.as_ref() == Some(&it.origin);
-            is_done
-                .then(|| note(format_args!("Namespace {} was already restored from this backup", it.name)))
-                .is_none()
+            if is_done {
+                note(format_args!("Namespace {} was already restored from this backup", it.name));
+            }
+            !is_done
         });
         let entries = self.source.entries(&repository, &manifest);
         let numbers: Vec<_> = targets.iter().map(|it| it.nth).collect();
-        let expired = self.check(client, &entries, (&id, &manifest), &targets).await?;
+        let expired = self.check(client, &entries, &id, &manifest, &targets).await?;
         let mut hidden = Hidden::default();
         if let Some(until_ms) = self.until {
             let point = PointInTime { entries: &entries, backup: &id, namespaces: &numbers, until_ms };
@@ -168,7 +171,7 @@ impl Args {
         }
         if !self.stage {
             let cluster = self.cluster(&manifest, scopes);
-            call::<()>(client, (Method::PUT, &Resource::cluster("restore/cluster")), &cluster).await?;
+            call::<()>(client, Method::PUT, &Resource::cluster("restore/cluster"), &cluster).await?;
         }
         let tally = Tally::new("Restored", verify::total_bytes(&entries, &id, &numbers).await?);
         let upload = Upload {
@@ -184,7 +187,7 @@ impl Args {
             let request = self.request(&manifest, target, image);
             copy_messages(&upload, target, &request).await?;
             if !self.stage {
-                call::<()>(client, (Method::POST, &target.resource()), &request).await?;
+                call::<()>(client, Method::POST, &target.resource(), &request).await?;
             }
         }
         drop(tally);
@@ -192,10 +195,15 @@ impl Args {
             note(format_args!("Deleting the staged namespace {name}, which backup {id} does not include"));
             delete(client, name).await?;
         }
+        out.done(self.summary(client, &id, targets.len(), expired).await?)
+    }
+
+    /// Says what was restored, and what is missing from it.
+    async fn summary(&self, client: &Client, id: &str, namespaces: usize, expired: u64) -> Result<String> {
+        let namespaces = plural(namespaces as u64, "namespace");
         if self.stage {
-            let count = plural(targets.len() as u64, "namespace");
-            return out.done(format_args!(
-                "Staged {count} from backup {id}. Restore without --stage to make them usable"
+            return Ok(format!(
+                "Staged {namespaces} from backup {id}. Restore without --stage to make them usable"
             ));
         }
         let mut remark = match expired {
@@ -206,10 +214,7 @@ impl Args {
         if let count @ 1.. = secrets::report_unreadable(client).await? {
             remark += &format!(". The brokers cannot decrypt {}", plural(count, "secret"));
         }
-        out.done(format_args!(
-            "Restored {} from backup {id}{remark}",
-            plural(targets.len() as u64, "namespace")
-        ))
+        Ok(format!("Restored {namespaces} from backup {id}{remark}"))
     }
 
     async fn choose(&self, repository: &Repository) -> Result<(String, Manifest)> {
@@ -243,16 +248,17 @@ impl Args {
     async fn targets(
         &self,
         client: &Client,
-        (place, id): (u64, &str),
+        place: u64,
+        id: &str,
         manifest: &Manifest,
-        scopes: (&str, &str),
+        scopes: Scopes<'_>,
     ) -> Result<Vec<Target>> {
         let until = self.until.map(|ms| format!(" until {ms}")).unwrap_or_default();
         let mut targets = Vec::new();
         for (nth, old) in manifest.cluster.namespaces.iter().enumerate() {
             let Some(name) = renamed(old, scopes) else { continue };
             let name = NamespaceName::parse(&name).map_err(|error| coded(Code::INVALID_NAME, error))?;
-            let (status, _) = exchange(client, (Method::GET, &resource("restore", &name, None)), &()).await?;
+            let (status, _) = exchange(client, Method::GET, &resource("restore", &name, None), &()).await?;
             // Staged ledgers may be later than the time of --until.
             let continues = format!("{STAGED}{place:x} {old}{until}");
             let origin = if self.stage { continues.clone() } else { format!("{id} {old}{until}") };
@@ -266,7 +272,8 @@ impl Args {
         &self,
         client: &Client,
         entries: &Entries<'_>,
-        (id, manifest): (&str, &Manifest),
+        id: &str,
+        manifest: &Manifest,
         targets: &[Target],
     ) -> Result<u64> {
         let taken: Vec<_> = targets.iter().filter(|it| it.is_taken()).collect();
@@ -290,7 +297,7 @@ impl Args {
         for target in targets {
             let image = entries.repository.namespace(id, target.nth).await?;
             let request = RestoreNamespace { is_check: true, ..self.request(manifest, target, image) };
-            let checked: Checked = call(client, (Method::PUT, &target.resource()), &request).await?;
+            let checked: Checked = call(client, Method::PUT, &target.resource(), &request).await?;
             if self.keep_expired && !checked.knows_age_limits {
                 return Err(coded(
                     Code::UNSUPPORTED_VERSION,
@@ -323,10 +330,13 @@ impl Args {
     }
 
     /// A single namespace needs only its tenant.
-    fn cluster(&self, manifest: &Manifest, (old, new): (&str, &str)) -> RestoreCluster {
+    fn cluster(&self, manifest: &Manifest, Scopes { old, new }: Scopes<'_>) -> RestoreCluster {
         let only_creates_tenants = old.contains('/');
         let mut records = manifest.cluster.records.clone();
-        let tenants = (old.split('/').next().unwrap_or_default(), new.split('/').next().unwrap_or_default());
+        let tenants = Scopes {
+            old: old.split('/').next().unwrap_or_default(),
+            new: new.split('/').next().unwrap_or_default(),
+        };
         records.retain_mut(|it| match it.kind() {
             RecordKind::TenantQuota | RecordKind::User if only_creates_tenants => false,
             kind if kind.is_of_tenant() => renamed(&it.name, tenants).map(|name| it.name = name).is_some(),
@@ -354,11 +364,25 @@ async fn copy_messages(upload: &Upload<'_>, target: &Target, request: &RestoreNa
     if target.is_taken() {
         delete(upload.client, &target.name).await?;
     }
-    call::<()>(upload.client, (Method::PUT, &target.resource()), request).await?;
+    call::<()>(upload.client, Method::PUT, &target.resource(), request).await?;
     let topics = request.image.topics.iter().map(async |topic| {
         upload
             .run(&resource("restore", &target.name, Some(&topic.name)).with("origin", &target.origin), topic)
             .await
     });
     stream::iter(topics).buffer_unordered(CONCURRENCY).try_collect().await
+}
+
+/// The namespaces that were staged from an earlier backup, and are not in this one.
+async fn obsolete_namespaces(
+    client: &Client,
+    place: u64,
+    manifest: &Manifest,
+    scopes: Scopes<'_>,
+) -> Result<Vec<NamespaceName>> {
+    let obsolete = staged_from(client, place).await?.into_iter().filter_map(|(name, old)| {
+        let is_in_scope = renamed(&old, scopes) == Some(name.to_string());
+        (is_in_scope && !manifest.cluster.namespaces.contains(&old)).then_some(name)
+    });
+    Ok(obsolete.collect())
 }

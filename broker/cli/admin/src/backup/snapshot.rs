@@ -58,7 +58,7 @@ pub(super) async fn take(
 
 async fn catalogs(client: &Client, names: &[NamespaceName], has_records: bool) -> Result<Vec<Catalog>> {
     let get = async |name| {
-        call(client, (Method::GET, &resource("backup", name, None).with("all", has_records)), &()).await
+        call(client, Method::GET, &resource("backup", name, None).with("all", has_records), &()).await
     };
     stream::iter(names).map(get).buffered(CONCURRENCY).try_collect().await
 }
@@ -70,7 +70,7 @@ async fn round<T: Message + Default>(
     request: &impl Message,
 ) -> Result<Vec<T>> {
     let post =
-        async |(_, bundle): &(usize, Resource)| call(client, (Method::POST, &bundle.at(name)), request).await;
+        async |(_, bundle): &(usize, Resource)| call(client, Method::POST, &bundle.at(name), request).await;
     stream::iter(bundles).map(post).buffered(CONCURRENCY).try_collect().await
 }
 

@@ -44,7 +44,7 @@ impl Upload<'_> {
         let share = self.tally.share(topic.log.bytes + topic.view.as_ref().map_or(0, |it| it.stream.bytes));
         let outline = TopicImage { cursors: Vec::new(), transactions: Vec::new(), ..topic.clone() };
         let status = async || {
-            let imported = exchange::<Imported>(self.client, (Method::PUT, resource), &outline).await?.0;
+            let imported = exchange::<Imported>(self.client, Method::PUT, resource, &outline).await?.0;
             if self.uses_staging && !imported.knows_staging {
                 return Err(coded(
                     Code::UNSUPPORTED_VERSION,
@@ -59,14 +59,14 @@ impl Upload<'_> {
             if done.map_or(log.start.get(), after) < log.end.get() {
                 let head = TopicImage { view: None, ..outline.clone() };
                 let start = OptionFuture::from(done.map(|last| self.start_after(topic, last))).await.transpose()?;
-                self.send(resource, (&log_chunks(topic), log), &head, start, &count).await?;
+                self.send(resource, &log_chunks(topic), log, &head, start, &count).await?;
             }
             let Some(view) = &topic.view else { return Ok(()) };
             let Imported { last, has_view, .. } = status().await?;
             let is_too_new = topic.last_timestamp_ms > self.until_ms && last.is_none_or(|it| after(it.get()) < view.horizon.get());
             match is_too_new {
                 false if !has_view => {
-                    self.send(resource, (&view_chunks(topic, &view.stream), &view.stream), &outline, None, &count).await
+                    self.send(resource, &view_chunks(topic, &view.stream), &view.stream, &outline, None, &count).await
                 }
                 // If the log is complete, compaction makes the view again.
                 true if topic.first_index > 0 => {
@@ -88,7 +88,7 @@ impl Upload<'_> {
     /// Where to continue a log that the target has up to `last`.
     async fn start_after(&self, topic: &TopicImage, last: Position) -> Result<Position> {
         let has_grown = self.until_ms == u64::MAX
-            && self.entries.has((&log_chunks(topic), &topic.log), after(last)).await?;
+            && self.entries.has(&log_chunks(topic), &topic.log, after(last)).await?;
         Ok(Position::new(if has_grown { last.ledger } else { last.ledger.next() }, EntryId(0)))
     }
 
@@ -96,7 +96,8 @@ impl Upload<'_> {
     async fn send(
         &self,
         resource: &Resource,
-        stream: (&str, &Stream),
+        directory: &str,
+        stream: &Stream,
         head: &TopicImage,
         start: Option<Position>,
         count: &dyn Fn(u64),
@@ -119,7 +120,7 @@ impl Upload<'_> {
                     ControlFlow::Break(())
                 })
             };
-            self.entries.read(stream, start, sink).await?;
+            self.entries.read(directory, stream, start, sink).await?;
             _ = parts.send(Ok(file::seal(&Part { is_last: true }))).await;
             anyhow::Ok(())
         };
@@ -127,6 +128,6 @@ impl Upload<'_> {
         let receiver = Mutex::new(Some(receiver));
         let body =
             || receiver.lock().ok().and_then(|mut it| it.take()).map(Body::wrap_stream).unwrap_or_default();
-        tokio::try_join!(read, self.client.transfer((Method::POST, resource), TIMEOUT, &body)).map(drop)
+        tokio::try_join!(read, self.client.transfer(Method::POST, resource, TIMEOUT, &body)).map(drop)
     }
 }

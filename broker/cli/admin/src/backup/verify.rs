@@ -145,7 +145,7 @@ async fn count_entries(
         share.add(batch.iter().map(|entry| (HEADER_LEN + entry.payload.len()) as u64).sum());
         Ok(ControlFlow::Continue(()))
     };
-    entries.read((directory, stream), None, sink).await?;
+    entries.read(directory, stream, None, sink).await?;
     share.finish();
     Ok(count)
 }

@@ -125,7 +125,9 @@ impl<'c> Job<'c> {
         item: &str,
         detail: impl Display,
         is_same: bool,
-        (method, resource, body): (Method, &Resource, &Value),
+        method: Method,
+        resource: &Resource,
+        body: &Value,
     ) -> Result<bool> {
         if is_same {
             self.record(Outcome::Same, item, detail);

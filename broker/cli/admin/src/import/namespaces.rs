@@ -35,7 +35,7 @@ pub(super) async fn copy_tenant(job: &mut Job<'_>, name: &TenantName) -> Result<
     let roles = &set(&wanted["adminRoles"]) | &set(&existing["adminRoles"]);
     let is_same = !existing.is_null() && roles == set(&existing["adminRoles"]);
     let record = json!({ "adminRoles": roles, "allowedClusters": clusters });
-    job.write("tenant", text(&record["adminRoles"]), is_same, (method, &resource, &record)).await.map(drop)
+    job.write("tenant", text(&record["adminRoles"]), is_same, method, &resource, &record).await.map(drop)
 }
 
 /// Policies follow the topics, which a limit could refuse. Grants come last, so that no client gets access
@@ -46,7 +46,7 @@ pub(super) async fn copy(job: &mut Job<'_>, name: &NamespaceName) -> Result<()> 
     let existing = job.existing(&resource).await?;
     let bundles = wanted["bundles"]["numBundles"].as_u64().unwrap_or(0).min(BUNDLES_MAX);
     let record = json!({ "bundles": { "numBundles": bundles } });
-    if !job.write("namespace", "", !existing.is_null(), (Method::PUT, &resource, &record)).await? {
+    if !job.write("namespace", "", !existing.is_null(), Method::PUT, &resource, &record).await? {
         return Ok(());
     }
     let topics = topics::copy_all(job, name).await?;
@@ -58,7 +58,7 @@ pub(super) async fn copy(job: &mut Job<'_>, name: &NamespaceName) -> Result<()> 
         let is_same = set(roles).is_subset(&set(&existing["subscription_auth_roles"][subscription]));
         let path = resource.at("permissions/subscription").named(subscription);
         let item = format!("roles of subscription {subscription}");
-        job.write(&item, text(roles), is_same, (Method::POST, &path, roles)).await?;
+        job.write(&item, text(roles), is_same, Method::POST, &path, roles).await?;
     }
     copy_grants(job, &resource, &wanted["namespace_auth"], &existing["namespace_auth"]).await?;
     for (topic, grants) in entries(&wanted["destination_auth"]) {
@@ -86,7 +86,7 @@ async fn copy_grants(job: &mut Job<'_>, resource: &Resource, wanted: &Value, exi
         // Pulsar stores an unknown action as null, which `set` drops.
         let is_same = set(actions) == set(&existing[role]);
         let actions = json!(set(actions));
-        job.write(&item, text(&actions), is_same, (Method::POST, &path, &actions)).await?;
+        job.write(&item, text(&actions), is_same, Method::POST, &path, &actions).await?;
     }
     Ok(())
 }

@@ -111,7 +111,7 @@ async fn copy_one<S: Scope>(job: &mut Job<'_>, scope: &S, policy: &Policy, mut v
         detail.extend(existing.map(|old| format!(" (replaces {old})")));
         detail.extend(condition(policy).filter(|_| job.dry_run).map(|it| format!(" (only if {it})")));
     }
-    job.write(policy.name, detail, is_same, (method::<S>(policy), &resource(scope, policy), &value))
+    job.write(policy.name, detail, is_same, method::<S>(policy), &resource(scope, policy), &value)
         .await
         .map(drop)
 }
@@ -132,5 +132,5 @@ pub(super) async fn copy_properties(job: &mut Job<'_>, owner: &Resource) -> Resu
     let Some(pairs) = wanted.as_object().filter(|pairs| !pairs.is_empty()) else { return Ok(()) };
     let existing = job.existing(&path).await?;
     let is_same = pairs.iter().all(|(name, value)| existing[name] == *value);
-    job.write("properties", text(&wanted), is_same, (Method::PUT, &path, &wanted)).await.map(drop)
+    job.write("properties", text(&wanted), is_same, Method::PUT, &path, &wanted).await.map(drop)
 }

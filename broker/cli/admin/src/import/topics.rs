@@ -81,11 +81,11 @@ async fn create(job: &mut Job<'_>, topic: &TopicName) -> Result<bool> {
     let count = json!(wanted);
     match existing {
         None | Some(0) if wanted == 0 => {
-            job.write("topic", "", existing.is_some(), (Method::PUT, &resource, &json!({}))).await
+            job.write("topic", "", existing.is_some(), Method::PUT, &resource, &json!({})).await
         }
-        None => job.write("topic", detail, false, (Method::PUT, &counted, &count)).await,
+        None => job.write("topic", detail, false, Method::PUT, &counted, &count).await,
         Some(existing @ 1..) if existing <= wanted => {
-            job.write("topic", detail, existing == wanted, (Method::POST, &counted, &count)).await
+            job.write("topic", detail, existing == wanted, Method::POST, &counted, &count).await
         }
         Some(existing) => {
             job.record(
@@ -131,13 +131,8 @@ async fn copy_subscription_rates(job: &mut Job<'_>, topic: &Resource) -> Result<
         let rate = policies::of_source(job, &path).await?;
         if !rate.is_null() {
             let is_same = job.existing(&path).await? == rate;
-            job.write(
-                &format!("dispatch-rate of {item}"),
-                text(&rate),
-                is_same,
-                (Method::POST, &path, &rate),
-            )
-            .await?;
+            job.write(&format!("dispatch-rate of {item}"), text(&rate), is_same, Method::POST, &path, &rate)
+                .await?;
         }
     }
     Ok(())

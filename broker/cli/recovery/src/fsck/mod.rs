@@ -50,7 +50,7 @@ pub async fn fsck(
     for (store, mut listing) in stores.iter().zip(listings) {
         if store.name == StoreName::DEFAULT {
             report.add_logs(
-                geminga_broker_wal::check((meta, &*store.blobs), cluster, &mut listing.0, read_back).await?,
+                geminga_broker_wal::check(meta, &*store.blobs, cluster, &mut listing.0, read_back).await?,
             );
         }
         compare(store, listing, &names.remove(&store.name).unwrap_or_default(), read_back, &mut report)

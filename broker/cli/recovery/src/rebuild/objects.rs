@@ -114,7 +114,7 @@ pub(crate) async fn read(
     };
     let mut reads = Vec::with_capacity(ledgers.len());
     for (ledger, object) in ledgers {
-        reads.push(match open(blobs, cluster, &key, (ledger, object), named, options.read_back).await {
+        reads.push(match open(blobs, cluster, &key, ledger, object, named, options.read_back).await {
             Ok(found) => Read::Found(Box::new(found)),
             Err(error) => failed(key.clone(), ParsedKey { ledger, ..named }, error)?,
         });
@@ -152,7 +152,8 @@ async fn open(
     blobs: &dyn BlobStore,
     cluster: &str,
     key: &str,
-    (ledger_id, object): (LedgerId, ObjectRef),
+    ledger_id: LedgerId,
+    object: ObjectRef,
     named: ParsedKey,
     read_back: bool,
 ) -> Result<Found, ObjectError> {

@@ -34,8 +34,14 @@ pub(super) struct Brokers<'a> {
 
 impl<'a> Brokers<'a> {
     pub(super) fn new(assigner: &'a Assigner, own: Node, tasks: &TaskGroup, changed: Arc<Notify>) -> Self {
-        let (members, peers, departed) = Default::default();
-        Self { assigner, own, members, peers, probes: Probes::new(tasks, changed), departed }
+        Self {
+            assigner,
+            own,
+            members: Default::default(),
+            peers: Default::default(),
+            probes: Probes::new(tasks, changed),
+            departed: Default::default(),
+        }
     }
 
     /// The registered brokers.

@@ -165,7 +165,7 @@ impl Compactor {
         if !expires && searched_ms.is_none() {
             return self.planned(topic, end, horizon_ms, is_requested);
         }
-        self.jobs = self.jobs + 1;
+        self.jobs += 1;
         self.phase = Phase::Planning;
         let id = self.jobs;
         let state = topic.resume.clone();
@@ -224,7 +224,7 @@ impl Compactor {
             horizon_ms,
             tombstones: Tombstones::of(topic),
         };
-        self.jobs = self.jobs + 1;
+        self.jobs += 1;
         self.started_ms = topic.wall_ms();
         let id = self.jobs;
         let resume = self.resume.clone();

@@ -48,7 +48,7 @@ pub(in crate::topic) struct RunScan {
 }
 
 impl RunScan {
-    pub(in crate::topic) fn new((ledger, run): (SideReader, Arc<Run>)) -> Self {
+    pub(in crate::topic) fn new(ledger: SideReader, run: Arc<Run>) -> Self {
         Self { ledger, run, next_block: 0, entries: Vec::new().into_iter() }
     }
 
@@ -67,7 +67,7 @@ pub(super) async fn merge(
     inputs: Vec<(SideReader, Arc<Run>)>,
     is_wanted: impl Fn(&Delayed) -> bool,
 ) -> Written {
-    let mut scans: Vec<_> = inputs.into_iter().map(RunScan::new).collect();
+    let mut scans: Vec<_> = inputs.into_iter().map(|(ledger, run)| RunScan::new(ledger, run)).collect();
     let mut heads = BinaryHeap::new();
     for (input, scan) in scans.iter_mut().enumerate() {
         heads.extend(scan.next().await?.map(|entry| Reverse((entry, input))));

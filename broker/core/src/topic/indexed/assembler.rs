@@ -132,7 +132,8 @@ impl Assembler {
     /// Passes the earlier chunks of a message to `visit`, in growing steps backwards. Returns the position of the first.
     async fn search_back(
         &self,
-        (known, chunk): (&ReadEntry, ChunkRef),
+        known: &ReadEntry,
+        chunk: ChunkRef,
         mut visit: impl FnMut(u32, &ReadEntry) -> bool,
     ) -> Result<Option<Position>, TopicError> {
         let first = self.topic.ask(|topic, reply| reply.send(Ok(bounds::known(topic).first))).await?;
@@ -145,7 +146,7 @@ impl Assembler {
         while missing > 0 && end > first && !is_over {
             let range = end.saturating_sub(step).max(first)..end;
             end = range.start;
-            step = 2 * step;
+            step *= 2;
             let found = self.read(range, |read| {
                 is_over |= read.entry.header.timestamp_ms + CHUNK_SPAN_MS < known.entry.header.timestamp_ms;
                 let Some((other, _)) = self.chunk_of(read) else { return true };
@@ -172,7 +173,7 @@ impl Assembler {
             let _memory = self.context.joins.acquire().await;
             let mut bytes = last.entry.payload.len();
             let mut parts = BTreeMap::from([(chunk.chunk_id, last.entry.payload.clone())]);
-            let found = self.search_back((last, chunk), |id, read| {
+            let found = self.search_back(last, chunk, |id, read| {
                 let payload = &read.entry.payload;
                 // A slice would keep the whole read allocated.
                 bytes += payload.len();
@@ -199,7 +200,7 @@ impl Assembler {
     ) -> Result<Vec<Position>, TopicError> {
         let Some((chunk, _)) = self.chunk_of(last) else { return Ok(Vec::new()) };
         let mut positions = BTreeMap::new();
-        let found = self.search_back((last, chunk), |id, read| {
+        let found = self.search_back(last, chunk, |id, read| {
             positions.insert(id, read.position);
             true
         });
@@ -221,7 +222,7 @@ impl Assembler {
         });
         found.await?;
         for (read, chunk) in firsts.into_values() {
-            starts.extend(self.search_back((&read, chunk), |_, _| true).await?);
+            starts.extend(self.search_back(&read, chunk, |_, _| true).await?);
         }
         Ok(starts.into_iter().min())
     }

@@ -295,7 +295,7 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
     let Some(index) = &mut topic.batches else { return };
     index.applied = end;
     index.attempt_ms = now_ms;
-    index.working = index.working + 1;
+    index.working += 1;
     let truncated = index.truncating;
     let snapshot = Snapshot {
         version: VERSION,
@@ -319,7 +319,7 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
                 index.hold = end;
                 index.truncated = truncated;
                 index.phase = Phase::Ready;
-                index.working = index.working - 1;
+                index.working -= 1;
                 topic.trim_due = true;
                 index.waiting.extend(reply);
                 index.release(&Ok(()));

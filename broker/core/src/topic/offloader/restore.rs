@@ -70,7 +70,7 @@ pub(crate) async fn run(
     let end = ledger.end_position();
     let view = find(&ledger, None);
     let factory = ledger.side_factory();
-    attach(&tier, state, (ledger.next_index(), end), cursors).await?;
+    attach(&tier, state, ledger.next_index(), end, cursors).await?;
     let objects = Some(Box::new(ObjectChange::Remove(vec![state.object.attempt])));
     let mut change = SideChange { objects, ..SideChange::default() };
     if let Some(view) = view {
@@ -96,7 +96,8 @@ pub(crate) async fn run(
 async fn attach(
     tier: &Tier,
     from: Target,
-    (end_index, end): (u64, Position),
+    end_index: u64,
+    end: Position,
     cursors: &CursorLog,
 ) -> Result<(), TopicError> {
     let bytes = tier.get_small(from.topic, from.ledger, &from.object).await.map_err(failed)?;

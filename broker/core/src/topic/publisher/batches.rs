@@ -17,16 +17,16 @@ use std::sync::Arc;
 
 type Answer = Reply<Result<Appended, BatchRefusal>>;
 
-pub(in crate::topic) struct Append {
-    pub(in crate::topic) producer: ProducerKey,
+pub(crate) struct Append {
+    pub(crate) producer: ProducerKey,
     /// The role that must own the batch's transaction.
-    pub(in crate::topic) role: Arc<str>,
-    pub(in crate::topic) batch: NewBatch,
+    pub(crate) role: Arc<str>,
+    pub(crate) batch: NewBatch,
     /// Whether an unknown producer may start with this batch, as in `AppendOptions`.
-    pub(in crate::topic) may_be_first: Option<bool>,
-    pub(in crate::topic) copied_at: Option<CopiedAt>,
-    pub(in crate::topic) permit: PublishPermit,
-    pub(in crate::topic) reply: Answer,
+    pub(crate) may_be_first: Option<bool>,
+    pub(crate) copied_at: Option<CopiedAt>,
+    pub(crate) permit: PublishPermit,
+    pub(crate) reply: Answer,
 }
 
 /// A batch or duplicate that waits for its answer. Dropping it tells the client to repeat the batch.

@@ -12,7 +12,8 @@ mod repeats;
 mod send_policies;
 mod sequences;
 
-pub(super) use batches::{Append, append_batch};
+pub(crate) use batches::Append;
+pub(super) use batches::append_batch;
 pub(super) use deduplication::SnapshotStore;
 pub(super) use send_policies::publish_allowed;
 

@@ -89,7 +89,7 @@ pub(super) fn read(
             sub.acks.ack_batch(read.position, kept, read.entry.header.messages, &log);
         }
         next = log.next(read.position);
-        bytes = bytes + read.entry.size();
+        bytes += read.entry.size();
         result.push(read.clone());
     }
     if Some(next) > view.summary.last() {

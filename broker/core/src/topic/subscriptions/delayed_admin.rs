@@ -89,7 +89,7 @@ pub(in crate::topic) fn list(
     let mut skipped = sub.acks.acked().holes.clone();
     runs.iter().for_each(|run| skipped.merge(&run.index.positions));
     let scans: Option<Vec<_>> =
-        runs.into_iter().map(|run| Some(RunScan::new((topic.side_reader(run.id)?, run)))).collect();
+        runs.into_iter().map(|run| Some(RunScan::new(topic.side_reader(run.id)?, run))).collect();
     let Some(scans) = scans.filter(|_| !topic.delay_index.is_loading()) else {
         return reply.send(Err(TopicError::NotReady));
     };
@@ -137,7 +137,7 @@ pub(super) fn count_indexed(
     buffered.for_each(|it| listing.add(it.due_ms, it.position));
     let runs = topic.delay_index.runs().to_vec();
     let scans: Vec<_> =
-        runs.into_iter().filter_map(|run| Some(RunScan::new((topic.side_reader(run.id)?, run)))).collect();
+        runs.into_iter().filter_map(|run| Some(RunScan::new(topic.side_reader(run.id)?, run))).collect();
     let acks = sub.acks.clone();
     let count = async move {
         for scan in scans {

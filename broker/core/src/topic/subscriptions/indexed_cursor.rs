@@ -243,6 +243,6 @@ impl IndexedCursor {
 
     /// Runs a work queue on the subscription.
     pub async fn work<P: WorkProtocol>(&self, protocol: P) -> Result<WorkQueue<P>, TopicError> {
-        WorkQueue::open(&self.handle, (self.name.clone(), None), protocol, Queue::default()).await
+        WorkQueue::open(&self.handle, self.name.clone(), None, protocol, Queue::default()).await
     }
 }

@@ -29,8 +29,8 @@ pub(super) fn apply(sub: &mut Subscription, topic: &TopicState, entries: &[ReadE
             let is_kept = !is_expired && queue.is_none_or(|it| it.selects(message, location));
             kept.resize(nth as usize / 64 + 1, 0);
             kept[nth as usize / 64] |= u64::from(is_kept) << (nth % 64);
-            expired = expired + u32::from(is_expired);
-            dropped = dropped + u32::from(!is_kept);
+            expired += u32::from(is_expired);
+            dropped += u32::from(!is_kept);
         });
         // Only a queue's consumers get the rest of a batch as a new one. The others acknowledge expired messages.
         let may_drop = dropped == batch_size || sub.filtering.as_ref().is_some_and(|it| !it.queue.is_empty());
@@ -38,7 +38,7 @@ pub(super) fn apply(sub: &mut Subscription, topic: &TopicState, entries: &[ReadE
             let ack_set = if dropped < batch_size { kept.clone() } else { Vec::new() };
             acks::acknowledge_one(sub, topic, &AckedId { position, batch_size, ack_set });
             if expired > 0 && sub.acks.is_acked(position) {
-                sub.counters.expired = sub.counters.expired + 1;
+                sub.counters.expired += 1;
                 sub.counters.last_expired_ms = now_ms;
             }
         }

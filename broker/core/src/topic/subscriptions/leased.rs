@@ -124,7 +124,9 @@ impl LeasedTopic {
     pub async fn work<P: WorkProtocol>(
         &self,
         client: Arc<dyn Client>,
-        (name, kind, start): (SubscriptionName, SubscriptionType, Option<Position>),
+        name: SubscriptionName,
+        kind: SubscriptionType,
+        start: Option<Position>,
         protocol: P,
     ) -> Result<WorkQueue<P>, TopicError> {
         let spec = ConsumerSpec {
@@ -139,9 +141,7 @@ impl LeasedTopic {
             _ => attach::subscribe(subs, topic, Box::new(spec), reply),
         });
         match attached.await? {
-            Attach::Done(key) => {
-                WorkQueue::open(&self.0, (name, Some(key)), protocol, Queue::default()).await
-            }
+            Attach::Done(key) => WorkQueue::open(&self.0, name, Some(key), protocol, Queue::default()).await,
             Attach::HeldBy(_) => Err(TopicError::EXCLUSIVE_CONSUMER),
         }
     }

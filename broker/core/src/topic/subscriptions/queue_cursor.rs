@@ -101,7 +101,7 @@ impl QueueCursor {
         protocol: P,
         queue: Queue<P::Sink>,
     ) -> Result<WorkQueue<P>, TopicError> {
-        WorkQueue::open(&self.handle, (self.name.clone(), None), protocol, queue).await
+        WorkQueue::open(&self.handle, self.name.clone(), None, protocol, queue).await
     }
 
     /// The current state.

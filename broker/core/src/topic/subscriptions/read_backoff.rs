@@ -75,8 +75,8 @@ mod tests {
             assert!(backoff.may_read(now));
             assert_eq!(backoff.retry_at(), None, "no timer while the read is in progress");
             let log = backoff.failed("entry 1:2 cannot be read now".to_owned(), now);
-            tried = tried + 1;
-            logged = logged + u32::from(log.is_some());
+            tried += 1;
+            logged += u32::from(log.is_some());
             let retry_at = backoff.retry_at().unwrap();
             assert!(retry_at > now && !backoff.may_read(now));
             assert_eq!(backoff.retry_at(), Some(retry_at), "asking early changes nothing");

@@ -67,7 +67,8 @@ impl Subscriptions {
     pub(in crate::topic) fn new(
         topic: &TopicState,
         cursors: CursorLog,
-        (stored, attachments): (cursor::log::Subscriptions, &Attachments),
+        stored: cursor::log::Subscriptions,
+        attachments: &Attachments,
         resume: Resume<Self>,
     ) -> Self {
         let mut subs = Self {

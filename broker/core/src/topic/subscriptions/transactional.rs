@@ -91,7 +91,7 @@ fn claim(
         entries.push((position, Batch { size: batch_size, remaining: ack_set.into() }));
     }
     let buffer = topic.transactions.as_mut().ok_or(TransactionError::NotFound(within.id))?;
-    buffer.acknowledge((within.id, &within.owner), (cursor_of(sub), &sub.acks), is_cumulative, entries)
+    buffer.acknowledge(within.id, &within.owner, cursor_of(sub), &sub.acks, is_cumulative, entries)
 }
 
 /// The Go client, which states no batch size, acknowledges one message at a time and repeats the earlier ones of

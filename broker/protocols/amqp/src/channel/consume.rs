@@ -160,7 +160,7 @@ pub(super) async fn get(
     };
     match found {
         Some((delivery, remaining)) => {
-            deliveries.answer_get(cx, (delivery, remaining), no_ack, entry.parsed().consumer_timeout)
+            deliveries.answer_get(cx, delivery, remaining, no_ack, entry.parsed().consumer_timeout)
         }
         None => cx.writer.out.basic(deliveries.channel, AMQPMethod::GetEmpty(GetEmpty {})),
     }

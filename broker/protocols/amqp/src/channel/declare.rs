@@ -182,7 +182,14 @@ async fn declare_queue(
         arguments: arguments(&declare.arguments)?,
         ..Queue::default()
     };
-    let scope = (&**cx.core, &cx.vhost.namespace, &cx.access);
-    declarations::check_queue(scope, &mut queue, existing.as_deref(), declare.queue.is_empty()).await?;
+    declarations::check_queue(
+        cx.core,
+        &cx.vhost.namespace,
+        &cx.access,
+        &mut queue,
+        existing.as_deref(),
+        declare.queue.is_empty(),
+    )
+    .await?;
     Ok(cx.declare(queue).await?.1)
 }

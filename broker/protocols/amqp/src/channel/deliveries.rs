@@ -220,7 +220,7 @@ impl Deliveries {
                 &delivery,
                 is_of_stream,
             );
-            self.record(cx, delivery.token, Some(key), (no_ack, timeout));
+            self.record(cx, delivery.token, Some(key), no_ack, timeout);
         } else {
             delivery.token.settle(Outcome::Unsent);
         }
@@ -231,14 +231,15 @@ impl Deliveries {
     pub(super) fn answer_get(
         &mut self,
         cx: &mut Context<'_>,
-        (delivery, remaining): (Delivery, u64),
+        delivery: Delivery,
+        remaining: u64,
         no_ack: bool,
         timeout: Option<Duration>,
     ) {
         let tag = self.last_tag + 1;
         let redelivered = delivery.redelivered;
         self.write(cx, Envelope::GetOk { tag, redelivered, remaining: count(remaining) }, &delivery, false);
-        self.record(cx, delivery.token, None, (no_ack, timeout));
+        self.record(cx, delivery.token, None, no_ack, timeout);
     }
 
     fn write(&self, cx: &mut Context<'_>, envelope: Envelope<'_>, delivery: &Delivery, is_of_stream: bool) {
@@ -260,7 +261,8 @@ impl Deliveries {
         cx: &mut Context<'_>,
         mut token: Token,
         consumer: Option<u64>,
-        (no_ack, timeout): (bool, Option<Duration>),
+        no_ack: bool,
+        timeout: Option<Duration>,
     ) {
         self.last_tag += 1;
         if no_ack {

@@ -48,7 +48,9 @@ impl Connections<'_> {
     /// The lists `connections`, `channels` and `consumers`. `node` is the name of this broker.
     #[must_use]
     pub fn clients(self, session: &Session, node: &str) -> Json {
-        let [mut connections, mut channels, mut consumers] = [const { Vec::new() }; 3];
+        let mut connections = Vec::new();
+        let mut channels = Vec::new();
+        let mut consumers = Vec::new();
         for (name, connection) in self.visible(session, node) {
             let terms = &connection.terms;
             let vhost = self.0.virtual_host(session, &connection.namespace);

@@ -116,13 +116,8 @@ impl Queues<'_> {
             arguments: arguments(body)?,
         };
         let existing = call(&self.0.core, self.0.vhost.find(name)).await?;
-        check_queue(
-            (&self.0.core, self.0.namespace(), &self.0.access),
-            &mut queue,
-            existing.as_deref(),
-            false,
-        )
-        .await?;
+        check_queue(&self.0.core, self.0.namespace(), &self.0.access, &mut queue, existing.as_deref(), false)
+            .await?;
         self.0.access.check_change(&Request::DeclareQueue(queue.clone()))?;
         call(&self.0.core, self.0.vhost.declare(&queue, 0))
             .await

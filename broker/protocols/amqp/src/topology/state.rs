@@ -117,8 +117,14 @@ impl Topology {
 
     /// The rows may be in any order.
     pub(crate) fn new(mut rows: Vec<Row>) -> Self {
-        let (exchanges, queues, followers, policies, by_destination) = Default::default();
-        let mut topology = Self { exchanges, queues, followers, policies, delayed: 0, by_destination };
+        let mut topology = Self {
+            exchanges: Default::default(),
+            queues: Default::default(),
+            followers: Default::default(),
+            policies: Default::default(),
+            delayed: 0,
+            by_destination: Default::default(),
+        };
         for (name, kind) in BUILT_IN {
             topology.add(Row::Exchange(Exchange {
                 name: name.into(),

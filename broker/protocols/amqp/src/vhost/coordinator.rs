@@ -241,7 +241,7 @@ impl Task {
         }
         self.quota.end_step();
         if !self.changes.is_empty() {
-            self.version = self.version + 1;
+            self.version += 1;
             self.is_settled = false;
             self.with_delays.extend((self.topology.delayed > 0).then(|| self.shard.id().namespace.clone()));
             let changes = ToFollower::Changes(self.version, std::mem::take(&mut self.changes));

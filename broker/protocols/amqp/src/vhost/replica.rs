@@ -28,13 +28,12 @@ impl Replica {
         let state = State { topology: Topology::new(Vec::new()), lease_until: Mono::ZERO, is_settled: false };
         let ended = core.tasks().token().child_token();
         let clock = core.clock().clone();
-        let (got_lease, changed, exchanges_changed, has_job) = Default::default();
         let shared = Arc::new(Shared {
             state: state.into(),
-            got_lease,
-            changed,
-            exchanges_changed,
-            has_job,
+            got_lease: Default::default(),
+            changed: Default::default(),
+            exchanges_changed: Default::default(),
+            has_job: Default::default(),
             ended,
             clock,
         });

@@ -86,7 +86,7 @@ pub(crate) fn push(batch: &mut BatchHeader, body: &mut Vec<u8>, record: &Record<
     if batch.records == 0 {
         batch.base_time = time;
     }
-    batch.records = batch.records + 1;
+    batch.records += 1;
     batch.max_time = batch.max_time.max(time);
     let bare = |number: i64| (zigzag(number), &[][..]);
     let time_delta = time.wrapping_sub(batch.base_time);

@@ -103,19 +103,19 @@ type Server = (Arc<Shared>, Arc<Ports>);
 pub(crate) async fn serve(
     server: Server,
     stream: Stream,
-    origin: (Entrance, SocketAddr),
+    entrance: Entrance,
+    address: SocketAddr,
     permit: &ConnectionPermit,
 ) {
     let core = server.0.core.clone();
     let ports = server.1.clone();
-    let address = origin.1;
     let _open = ports.metrics.count_connection();
     let (access, logins) = Access::new(stream.peer_certificate(), permit);
     let (read, write) = stream.into_split();
     let meter = &permit.connection().meter;
     let read = meter.clone().wrap(read);
     let write = meter.clone().wrap(write);
-    let mut connection = Connection::new(server, (Box::new(read), Box::new(write)), origin, access);
+    let mut connection = Connection::new(server, Box::new(read), Box::new(write), entrance, address, access);
     let peer = connection.peer.clone();
     let end = tokio::select! {
         biased;
@@ -165,12 +165,8 @@ fn serve_relayed(server: Server, mut stream: PeerStream) -> BoxFuture<'static, (
         let Ok(session) = Session::of_caller(&core, caller).await else { return };
         let (read, write) = tokio::io::split(stream);
         let entrance = Entrance::Relayed(CancellationToken::new());
-        let mut connection = Connection::new(
-            server,
-            (Box::new(read), Box::new(write)),
-            (entrance, address),
-            Access::relayed(),
-        );
+        let mut connection =
+            Connection::new(server, Box::new(read), Box::new(write), entrance, address, Access::relayed());
         connection.cx.session = session;
         connection.cx.namespace = namespace;
         connection.peer.copy_software(software);
@@ -202,8 +198,10 @@ async fn within_quota<F: Future<Output = Vec<Bytes>>>(
 impl<'a> Connection<'a> {
     fn new(
         (shared, ports): Server,
-        (input, output): (Input, Output),
-        (entrance, address): (Entrance, SocketAddr),
+        input: Input,
+        output: Output,
+        entrance: Entrance,
+        address: SocketAddr,
         access: Access<'a>,
     ) -> Self {
         let core = shared.core.clone();

@@ -69,8 +69,14 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) fn new(address: SocketAddr, serve_locally: Serve) -> Self {
-        let (open, unreachable, share_sessions, turn) = Default::default();
-        Self { address, serve_locally, open, unreachable, share_sessions, turn }
+        Self {
+            address,
+            serve_locally,
+            open: Default::default(),
+            unreachable: Default::default(),
+            share_sessions: Default::default(),
+            turn: Default::default(),
+        }
     }
 
     /// The brokers that this client has used.
@@ -149,7 +155,8 @@ impl Relay {
     pub(super) async fn ask_all(
         &mut self,
         cx: &Context,
-        (api, waits): ((ApiKey, i16), bool),
+        api: (ApiKey, i16),
+        waits: bool,
         requests: Vec<(Target, Bytes)>,
     ) -> Result<Vec<Bytes>, End> {
         let mut targets = Vec::new();

@@ -302,7 +302,7 @@ impl Call<'_> {
     }
 
     async fn ask(&mut self, waits: bool, requests: Vec<(Target, Bytes)>) -> Result<Vec<Bytes>, End> {
-        self.relay.ask_all(self.cx, ((self.key, self.cx.version), waits), requests).await
+        self.relay.ask_all(self.cx, (self.key, self.cx.version), waits, requests).await
     }
 
     async fn by_leader<Q: ByTopic, A: ByTopic + Default>(
@@ -439,14 +439,14 @@ impl Call<'_> {
             let records = request.base.max_records.max(0);
             let rank = rank as i32 % count;
             part.base.max_records = records / count + i32::from(rank < records % count);
-            part.base.max_bytes = part.base.max_bytes / count;
+            part.base.max_bytes /= count;
         }
         let waits = parts.values().all(|it| it.base.max_records > 0);
         parts
             .values_mut()
             .filter(|_| !waits)
             .for_each(|it| it.base.max_wait_ms = it.base.max_wait_ms.min(TURN_MS));
-        let responses = relay.ask_all(cx, ((ApiKey::ShareFetch, 2), waits), encode_parts(parts, 2)?).await?;
+        let responses = relay.ask_all(cx, (ApiKey::ShareFetch, 2), waits, encode_parts(parts, 2)?).await?;
         let responses = decode_all::<ShareFetchResponse>(responses, 1)?;
         let error = responses.iter().find_map(|it| ResponseError::try_from_code(it.error_code));
         let merged = merge(responses);

@@ -47,9 +47,14 @@ impl Expected {
                 let first = scram::ClientFirst::parse(message)?;
                 let (namespace, user) = split_name(&first.name)?;
                 let tenant = namespace.as_ref().unwrap_or(&cx.ports.namespace).tenant();
-                let user = (tenant, user.ok_or("the user name must be USER or TENANT/NAMESPACE/USER")?);
-                let (exchange, answer) =
-                    scram::Exchange::start(cx.shared.core.catalog().logins(), mechanism, user, &first);
+                let user = user.ok_or("the user name must be USER or TENANT/NAMESPACE/USER")?;
+                let (exchange, answer) = scram::Exchange::start(
+                    cx.shared.core.catalog().logins(),
+                    mechanism,
+                    tenant,
+                    user,
+                    &first,
+                );
                 let role = first.authorization.filter(|role| *role != first.name);
                 Ok((Step::Continue(Self::ScramFinal(Box::new(exchange), namespace, role)), answer))
             }

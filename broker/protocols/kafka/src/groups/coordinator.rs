@@ -150,7 +150,7 @@ impl GroupCoordinator {
             state.feed.iter_mut().for_each(|feed| feed.record(group, &step.changes, wall_ms));
             *last_write = Some(self.shard.write(step.changes).map(|it| it.is_ok()).boxed().shared());
             state.last_write.clone_from(last_write);
-            state.version = state.version + 1;
+            state.version += 1;
             state.measured = None;
         }
         if !group.offsets.pending.is_empty() {

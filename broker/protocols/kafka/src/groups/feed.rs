@@ -37,8 +37,12 @@ pub(crate) type FeedBatch = (Option<(Range<u64>, Bytes)>, u64);
 
 impl Feed {
     pub(super) fn new<'a>(generation: u64, groups: impl Iterator<Item = (&'a String, &'a Group)>) -> Self {
-        let (by_offset, by_key, pruned) = Default::default();
-        let mut this = Self { by_offset, by_key, end: watch::Sender::new(generation << CHANGE_BITS), pruned };
+        let mut this = Self {
+            by_offset: Default::default(),
+            by_key: Default::default(),
+            end: watch::Sender::new(generation << CHANGE_BITS),
+            pruned: Default::default(),
+        };
         for (name, group) in groups.filter(|it| it.1.exists()) {
             if !group.row().uses_consumer_protocol {
                 this.push((name.clone(), None), group.row().written_ms);

@@ -88,7 +88,7 @@ pub(super) async fn plan(
     }
     let before = &before;
     let planned = futures::stream::iter(partitions).map(|(topic, index)| async move {
-        plan_one(coordinator, (name, before), &topic, index, target).await
+        plan_one(coordinator, name, before, &topic, index, target).await
     });
     let changes: Vec<_> = planned.buffered(CONCURRENCY).try_collect().await?;
     Ok(Ok(ResetPlan { members: before.members, changes: changes.into_iter().flatten().collect() }))
@@ -96,7 +96,8 @@ pub(super) async fn plan(
 
 async fn plan_one(
     coordinator: &GroupCoordinator,
-    (name, before): (&str, &Before),
+    name: &str,
+    before: &Before,
     topic: &TopicInfo,
     index: i32,
     target: ResetTarget,
@@ -109,19 +110,19 @@ async fn plan_one(
         Err(_) => return Err(ResponseError::CoordinatorLoadInProgress),
     };
     let from = match before.is_share {
-        true => offsets::call(core, topic, name, (index, Action::Describe)).await?.map(|it| it.start),
+        true => offsets::call(core, topic, name, index, Action::Describe).await?.map(|it| it.start),
         false => before.offset(topic, index),
     };
     let wanted = match target {
         ResetTarget::Earliest => Some(first),
         ResetTarget::Time(ms) if end > first => {
-            offsets::call(core, topic, name, (index, Action::FindTime(ms))).await?.map(|it| it.start)
+            offsets::call(core, topic, name, index, Action::FindTime(ms)).await?.map(|it| it.start)
         }
         ResetTarget::Latest | ResetTarget::Time(_) => Some(end),
         ResetTarget::Offset(offset) => Some(offset),
         ResetTarget::Shift(by) => from.map(|offset| offset.saturating_add_signed(by)),
     };
-    Ok(wanted.map(|wanted| OffsetChange::new(partition, from, wanted, (first, end))))
+    Ok(wanted.map(|wanted| OffsetChange::new(partition, from, wanted, first, end)))
 }
 
 pub(super) async fn store(
@@ -150,8 +151,8 @@ pub(super) async fn store(
         if coordinator.run(name, |group, step| group.reset(rows, step).map(|()| group.row().is_share)).await?
         {
             let core = &coordinator.catalog.core;
-            let calls = futures::stream::iter(moves).map(|(topic, action)| async move {
-                offsets::call(core, &topic, name, action).await.map(drop)
+            let calls = futures::stream::iter(moves).map(|(topic, (index, action))| async move {
+                offsets::call(core, &topic, name, index, action).await.map(drop)
             });
             calls.buffered(CONCURRENCY).try_collect::<()>().await?;
         }

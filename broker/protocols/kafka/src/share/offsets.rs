@@ -99,7 +99,8 @@ pub(crate) async fn call(
     core: &Arc<Core>,
     topic: &TopicInfo,
     group: &str,
-    (index, action): (i32, Action),
+    index: i32,
+    action: Action,
 ) -> Outcome {
     let group = SubscriptionName::parse(group).map_err(|_| ResponseError::InvalidGroupId)?;
     let partition = topic.partition(index)?;
@@ -126,7 +127,7 @@ pub(crate) async fn call_each(
     actions: Vec<(i32, Action)>,
 ) -> Vec<Outcome> {
     futures::stream::iter(actions)
-        .map(|it| call(core, topic, group, it))
+        .map(|(index, action)| call(core, topic, group, index, action))
         .buffered(CONCURRENCY)
         .collect()
         .await

@@ -250,7 +250,8 @@ impl Holder {
     /// Asks for records. `results` needs room for the one result that follows, at the latest after [`Self::cancel`].
     pub(crate) fn poll(
         &self,
-        (partition, results): (Partition, mpsc::Sender<(Partition, Acquired)>),
+        partition: Partition,
+        results: mpsc::Sender<(Partition, Acquired)>,
         room: Room,
         wait_ms: u64,
         settings: GroupSettings,

@@ -66,8 +66,15 @@ impl Partitions {
     pub(super) fn new(cx: &Context, name: SubscriptionName) -> Self {
         let group = cx.ports.share_groups.get(&cx.namespace, &name);
         let id = cx.shared.core.next_id();
-        let (fetched, holders, turn, admitted) = Default::default();
-        Self { name, group, id, fetched, holders, turn, admitted }
+        Self {
+            name,
+            group,
+            id,
+            fetched: Default::default(),
+            holders: Default::default(),
+            turn: Default::default(),
+            admitted: Default::default(),
+        }
     }
 
     /// Applies the additions and removals of a request. A relay always names all partitions.
@@ -270,7 +277,7 @@ impl Fetch<'_> {
     async fn round(&mut self, partitions: &[Partition], wait_ms: u64, end: impl Future<Output = ()>) {
         let (sender, mut results) = mpsc::channel(partitions.len().max(1));
         for partition in partitions {
-            self.holders[partition].0.poll((*partition, sender.clone()), self.room, wait_ms, self.settings);
+            self.holders[partition].0.poll(*partition, sender.clone(), self.room, wait_ms, self.settings);
         }
         let first = tokio::select! {
             biased;

@@ -42,7 +42,7 @@ impl Client {
         let shared = cx.shared.clone();
         let ports = cx.ports.clone();
         core.tasks().spawn("connection", OnFailure::Log, async move {
-            connection::serve((shared, ports), Stream::Plain(socket), (Entrance::Plain, address), &permit)
+            connection::serve((shared, ports), Stream::Plain(socket), Entrance::Plain, address, &permit)
                 .await;
         });
         Self(client)

@@ -111,7 +111,8 @@ async fn init_transactional(
 /// Stores participants of the producer's transaction, which starts with the first of them.
 async fn add(
     cx: &Context,
-    (name, sender): (&str, Identity),
+    name: &str,
+    sender: Identity,
     add: impl FnOnce(&mut Producer),
 ) -> Result<(Held<Coordinator>, TransactionId), ResponseError> {
     let coordinator = coordinator(cx, name).await?;
@@ -140,7 +141,7 @@ pub(crate) async fn add_partitions(
         }
     }
     let sender = identity(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
-    let added = enrol(cx, (&request.v3_and_below_transactional_id, sender), &partitions).await;
+    let added = enrol(cx, &request.v3_and_below_transactional_id, sender, &partitions).await;
     let results = request.v3_and_below_topics.into_iter().map(|asked| {
         let result = |index: &i32| {
             let code = code(cx, 2, &partitions[&(asked.name.clone(), *index)].clone().and(added));
@@ -154,7 +155,12 @@ pub(crate) async fn add_partitions(
     AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results.collect())
 }
 
-async fn enrol(cx: &Context, producer: (&str, Identity), partitions: &Resolved) -> Result<(), ResponseError> {
+async fn enrol(
+    cx: &Context,
+    transactional_id: &str,
+    sender: Identity,
+    partitions: &Resolved,
+) -> Result<(), ResponseError> {
     let names: Result<Vec<_>, _> = partitions.values().cloned().collect();
     let names = names.map_err(|_| ResponseError::OperationNotAttempted)?;
     let store = |producer: &mut Producer| {
@@ -162,7 +168,7 @@ async fn enrol(cx: &Context, producer: (&str, Identity), partitions: &Resolved) 
             producer.topics.entry(topic.to_string()).or_default().names.insert(*index, name.to_string());
         }
     };
-    let (coordinator, id) = add(cx, producer, store).await?;
+    let (coordinator, id) = add(cx, transactional_id, sender, store).await?;
     let role = Logs(&cx.session).role();
     let enrolled =
         join_all(names.iter().map(|name| coordinator.shard.enrol(name, id, role.to_string()))).await;
@@ -180,7 +186,7 @@ pub(crate) async fn add_offsets(cx: &Context, request: AddOffsetsToTxnRequest) -
                 producer.groups.push(group);
             }
         };
-        let (coordinator, _) = add(cx, (&request.transactional_id, sender), store).await?;
+        let (coordinator, _) = add(cx, &request.transactional_id, sender, store).await?;
         coordinator.awaited_offsets.lock().insert(request.transactional_id.to_string());
         Ok(())
     };

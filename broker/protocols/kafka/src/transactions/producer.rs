@@ -171,7 +171,7 @@ impl Producer {
             self.set_state(State::Ongoing);
             self.started_by = self.current;
             self.started_ms = now_ms;
-            self.transactions = self.transactions + 1;
+            self.transactions += 1;
         }
         Ok(self.latest())
     }

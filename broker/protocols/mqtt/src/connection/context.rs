@@ -48,9 +48,13 @@ impl Applicant {
     fn events(&self, shard: &Coordinator, log: &Log) -> Option<(Message, Will)> {
         log.settings().has_events.filter(|it| *it && !shard.shard.is_full())?;
         let deps = &shard.deps;
-        let client = (self.access.user(), self.address.as_str());
-        let [connected, disconnected] =
-            events::of(&deps.core.config().cluster, &self.connect, client, deps.now_ms())?;
+        let [connected, disconnected] = events::of(
+            &deps.core.config().cluster,
+            &self.connect,
+            self.access.user(),
+            &self.address,
+            deps.now_ms(),
+        )?;
         let client_id = self.connect.client_id.clone();
         let reason = Some(Reason::ShuttingDown.in_event().to_owned());
         Some((

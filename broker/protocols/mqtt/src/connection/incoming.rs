@@ -196,7 +196,7 @@ async fn queue_steps(
         cx.check_attached()?;
         let confirm = match step? {
             Step::Append(publish, message, once) => {
-                order.queue((cx, settings, confirms), publish, message, once).await?
+                order.queue(cx, settings, confirms, publish, message, once).await?
             }
             Step::Confirm(confirm) => confirm,
             Step::Release(..) => continue,

@@ -88,7 +88,9 @@ impl Order {
     /// Queues a message that has passed [`check`].
     pub(super) async fn queue(
         &mut self,
-        (cx, settings, confirms): (&Context, Settings, &Confirms),
+        cx: &Context,
+        settings: Settings,
+        confirms: &Confirms,
         publish: Publish,
         mut message: Box<Message>,
         once: Option<Once>,

@@ -38,8 +38,13 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn new(route: Arc<Route>) -> Arc<Self> {
-        let (idle, reading, cache) = Default::default();
-        Arc::new(Self { route, requests: Semaphore::new(REQUESTS_MAX), idle, reading, cache })
+        Arc::new(Self {
+            route,
+            requests: Semaphore::new(REQUESTS_MAX),
+            idle: Default::default(),
+            reading: Default::default(),
+            cache: Default::default(),
+        })
     }
 
     /// Frees the cache and closes the idle streams.

@@ -32,8 +32,12 @@ impl MessageLogs {
     pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
         let local = Partitions::new(core.clone());
         serve(&local);
-        let (logs, opening) = Default::default();
-        let this = Arc::new(Self { core: core.clone(), local, logs, opening });
+        let this = Arc::new(Self {
+            core: core.clone(),
+            local,
+            logs: Default::default(),
+            opening: Default::default(),
+        });
         core.bridge().register(Kind::Mqtt, Arc::<Self>::downgrade(&this));
         core.inventory().register::<RetainedMessage>(Arc::<Self>::downgrade(&this));
         let maintain = this.clone().maintain();

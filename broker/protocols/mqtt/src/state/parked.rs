@@ -14,6 +14,7 @@ use crate::log::{Batch, Floor, Stored};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// No message is added from this size on.
@@ -136,8 +137,9 @@ impl Parked {
     pub(super) fn plan(
         &mut self,
         partition: u32,
-        (mut queued, abandoned): (RoaringTreemap, RoaringTreemap),
-        (floor, mut until): (u64, u64),
+        mut queued: RoaringTreemap,
+        abandoned: &RoaringTreemap,
+        Range { start: floor, end: mut until }: Range<u64>,
         overflow_from: Option<u64>,
         changes: &mut Changes,
     ) -> Plan {

@@ -225,9 +225,9 @@ impl ShardState {
             let mut queued: RoaringTreemap =
                 self.unacked().filter(|at| at.0 == partition).map(|at| at.1).collect();
             let overflow_from = self.backlogs().filter_map(|it| it.add_queued(partition, &mut queued)).min();
-            let range = (floor.index, index_of(below, partition));
+            let range = floor.index..index_of(below, partition);
             let abandoned = offline::abandoned_indexes(self, partition);
-            self.parked.plan(partition, (queued, abandoned), range, overflow_from, &mut self.changes)
+            self.parked.plan(partition, queued, &abandoned, range, overflow_from, &mut self.changes)
         };
         ((0..).zip(floors).map(plan).collect(), dropped)
     }

@@ -35,8 +35,8 @@ impl Window {
     }
 
     pub(super) fn push(&mut self, stored: Stored, commands: usize, bytes: usize, failure_code: Code) {
-        self.commands = self.commands + commands;
-        self.bytes = self.bytes + bytes;
+        self.commands += commands;
+        self.bytes += bytes;
         self.pending.push_back(Pending { stored, commands, bytes, failure_code });
     }
 
@@ -47,8 +47,8 @@ impl Window {
         let Some(oldest) = self.pending.front_mut() else { return std::future::pending().await };
         let result = (&mut oldest.stored).await.map_err(|error| oldest.failure_code.because(error));
         let commands = oldest.commands;
-        self.commands = self.commands - commands;
-        self.bytes = self.bytes - oldest.bytes;
+        self.commands -= commands;
+        self.bytes -= oldest.bytes;
         self.pending.pop_front();
         result.map(|_| commands).inspect_err(|_| *self = Self::default())
     }

@@ -56,9 +56,16 @@ impl<'a> Sender<'a> {
         connection: Arc<Connection>,
     ) -> Result<Self, Stall> {
         let (id, answers) = connection.add_producer();
-        let (in_flight, schemas) = Default::default();
-        let mut sender =
-            Self { replicator, clock, connection, id, answers, in_flight, schemas, has_progressed: false };
+        let mut sender = Self {
+            replicator,
+            clock,
+            connection,
+            id,
+            answers,
+            in_flight: Default::default(),
+            schemas: Default::default(),
+            has_progressed: false,
+        };
         match sender.create_producer(None).await {
             // Pulsar may insist on a schema. Its own latest one is sure to be accepted.
             Err(stall) if stall.cause == Schema => {

@@ -40,14 +40,15 @@ pub(super) async fn begin(client: &Client, topic: &OpenTopic, message: Message) 
     let stored = to_stored(message.clone());
     let own_delay_ms = system.orphaned_transaction_recovery_duration.and_then(Time::ms);
     let request = Request { message: Some(Box::new(message)), ..Request::new(Operation::Prepare, name, id) };
-    prepare(client, topic, (request, stored), own_delay_ms).await.map(|()| id_text(name, id, message_id))
+    prepare(client, topic, request, stored, own_delay_ms).await.map(|()| id_text(name, id, message_id))
 }
 
 /// Completes a request for a half message with the topic's settings, and sends it.
 pub(crate) async fn prepare(
     client: &Client,
     topic: &OpenTopic,
-    (mut request, mut stored): (Request, lease::Message),
+    mut request: Request,
+    mut stored: lease::Message,
     own_delay_ms: Option<u64>,
 ) -> Result<(), Status> {
     set_property(&mut stored, CHECKS, u32::MAX);

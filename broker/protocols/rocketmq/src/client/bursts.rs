@@ -54,7 +54,8 @@ impl Bursts {
     pub(crate) async fn publish(
         &self,
         publisher: &Publisher,
-        (queue, mut messages): (u32, Vec<Message>),
+        queue: u32,
+        mut messages: Vec<Message>,
         bytes_max: usize,
     ) -> Result<u64, LeaseError> {
         let size = messages.iter().map(Message::size).sum();

@@ -79,20 +79,19 @@ impl Client {
         kind: Kind,
     ) -> Self {
         let renewals = Renewals::new(deps.core.tasks().clone());
-        let (ended, produced, producer_groups, topics) = Default::default();
 
         Self {
             deps,
             session,
-            ended,
+            ended: Default::default(),
             kind,
             renewals,
-            produced,
-            producer_groups,
+            produced: Default::default(),
+            producer_groups: Default::default(),
             connection,
             listed: None,
             default_namespace,
-            topics,
+            topics: Default::default(),
         }
     }
 
@@ -134,7 +133,8 @@ impl Client {
         let retaining = (self.kind == Kind::Remoting).then(|| self.session.clone());
         let topic = Arc::new(OpenTopic::new(
             resource.clone(),
-            (name, handle),
+            name,
+            handle,
             self.connection.clone(),
             changes,
             retaining,

@@ -72,25 +72,25 @@ pub(crate) struct OpenTopic {
 impl OpenTopic {
     pub(super) fn new(
         resource: Resource,
-        (name, handle): (TopicName, Topic),
+        name: TopicName,
+        handle: Topic,
         connection: Arc<dyn Client>,
         catalog_changes: watch::Receiver<u64>,
         remoting: Option<Session>,
     ) -> Self {
-        let (publisher, bursts, timer_writer, readers, groups, is_stale) = Default::default();
         Self {
             resource,
             name,
             handle,
             connection,
             remoting,
-            publisher,
+            publisher: Default::default(),
             mover: OnceCell::new(),
-            bursts,
-            timer_writer,
-            readers,
-            groups,
-            is_stale,
+            bursts: Default::default(),
+            timer_writer: Default::default(),
+            readers: Default::default(),
+            groups: Default::default(),
+            is_stale: Default::default(),
             send_settings: (None, catalog_changes).into(),
         }
     }

@@ -1,7 +1,7 @@
 //! Serves the streams of group members on the owner of their shard.
 
 use super::link::{Answer, Description, Event, Join, Notice, Request};
-use super::locks::Locks;
+use super::locks::{Claim, Locks};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_core::rpc::{Sender, Stream};
@@ -123,13 +123,18 @@ impl GroupShard {
                         changes = locks.expire(now);
                     }
                     queues.retain(|it| {
-                        locks.lock((group, it, &client), !self.shard.is_full(), now, &mut changes)
+                        locks.lock(
+                            Claim { group, queue: it, client: &client },
+                            !self.shard.is_full(),
+                            now,
+                            &mut changes,
+                        )
                     });
                     answer.locked = queues;
                 }
-                Request::Unlock(client, queues) => {
-                    queues.iter().for_each(|it| locks.unlock((group, it, &client), &mut changes))
-                }
+                Request::Unlock(client, queues) => queues
+                    .iter()
+                    .for_each(|it| locks.unlock(Claim { group, queue: it, client: &client }, &mut changes)),
             }
             self.shard.write(changes)
         };

@@ -22,8 +22,19 @@ pub(crate) struct Queue(pub(crate) String, pub(crate) u32);
 /// The value of each row, and when its lock ends.
 pub(super) struct Locks(HashMap<Bytes, (Bytes, Mono)>);
 
-fn row(group: &str, Queue(topic, id): &Queue, client: &str) -> (Bytes, Bytes) {
-    (format!("{group} {topic} {id}").into(), format!("1 {client}").into())
+/// A client's request for the lock of a queue.
+#[derive(Clone, Copy)]
+pub(super) struct Claim<'a> {
+    pub(super) group: &'a str,
+    pub(super) queue: &'a Queue,
+    pub(super) client: &'a str,
+}
+
+impl Claim<'_> {
+    fn row(self) -> (Bytes, Bytes) {
+        let Self { group, queue: Queue(topic, id), client } = self;
+        (format!("{group} {topic} {id}").into(), format!("1 {client}").into())
+    }
 }
 
 impl Locks {
@@ -35,12 +46,12 @@ impl Locks {
     /// Takes or renews a lock, and returns whether the client has it. Unless `may_add`, it adds no row.
     pub(super) fn lock(
         &mut self,
-        (group, queue, client): (&str, &Queue, &str),
+        claim: Claim<'_>,
         may_add: bool,
         now: Mono,
         changes: &mut Vec<RowChange>,
     ) -> bool {
-        let (key, value) = row(group, queue, client);
+        let (key, value) = claim.row();
         match self.0.get(&key) {
             Some((holder, _)) if *holder == value => {}
             Some((_, until)) if now < *until => return false,
@@ -51,12 +62,8 @@ impl Locks {
         true
     }
 
-    pub(super) fn unlock(
-        &mut self,
-        (group, queue, client): (&str, &Queue, &str),
-        changes: &mut Vec<RowChange>,
-    ) {
-        let (key, value) = row(group, queue, client);
+    pub(super) fn unlock(&mut self, claim: Claim<'_>, changes: &mut Vec<RowChange>) {
+        let (key, value) = claim.row();
         if self.0.get(&key).is_some_and(|(holder, _)| *holder == value) {
             self.0.remove(&key);
             changes.push((key, None));
@@ -81,8 +88,8 @@ mod tests {
         let queue = Queue("t".into(), 2);
         let changes = &mut Vec::new();
         let start = Mono::ZERO;
-        let a = ("g", &queue, "a@1");
-        let b = ("g", &queue, "b@1");
+        let a = Claim { group: "g", queue: &queue, client: "a@1" };
+        let b = Claim { client: "b@1", ..a };
         assert!(Locks::load(Rows::new(), start).lock(a, true, start, changes));
         assert_eq!(*changes, [("g t 2".into(), Some("1 a@1".into()))]);
         let rows = changes.drain(..).map(|(key, value)| (key, value.unwrap())).collect();

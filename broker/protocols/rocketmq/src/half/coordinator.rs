@@ -50,8 +50,17 @@ impl Coordinator {
         let cursor = log.cursor(&name).await?;
         let reader = Mutex::new(log.reader().await?);
         let (decisions, rows) = log.state().await?;
-        let (appender, table, read_ahead) = Default::default();
-        let this = Self { log, cursor, decisions, reader, appender, table, read_ahead, clock, metrics };
+        let this = Self {
+            log,
+            cursor,
+            decisions,
+            reader,
+            appender: Default::default(),
+            table: Default::default(),
+            read_ahead: Default::default(),
+            clock,
+            metrics,
+        };
         this.replay(rows).await.map(|()| this)
     }
 

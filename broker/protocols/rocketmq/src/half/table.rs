@@ -188,7 +188,7 @@ impl Table {
         let topics: HashSet<_> = topics.iter().map(String::as_str).collect();
         let check = |it: &mut Transaction| {
             if it.next_check_ms <= now_ms {
-                it.checks = it.checks + 1;
+                it.checks += 1;
                 it.next_check_ms = now_ms + u64::from(it.header.interval_ms);
                 it.asked.clear();
             }

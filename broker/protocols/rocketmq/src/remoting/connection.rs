@@ -71,14 +71,14 @@ pub(crate) async fn serve(
     peer: Peer,
     Shared { check_back, budgets, anonymous, topic_changes }: Shared,
     addresses: [SocketAddr; 2],
-    (first, stream): (u8, Stream),
+    first: u8,
+    stream: Stream,
     permit: &ConnectionPermit,
 ) {
     let (notices, sent_notices) = mpsc::channel(NOTICES_MAX);
     let (checks, sent_checks) = mpsc::channel(1);
     let [remote, local] = addresses.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
     let closed = peer.deps.core.tasks().token().child_token();
-    let (commits, callers) = Default::default();
     let _ends_logins = closed.clone().drop_guard();
     let context = Context {
         peer,
@@ -90,22 +90,21 @@ pub(crate) async fn serve(
         notices,
         checks,
         closed,
-        commits,
-        callers,
+        commits: Default::default(),
+        callers: Default::default(),
     };
-    let (arriving, requests, request_bytes, output, refusals, is_active) = Default::default();
     let mut connection = Connection {
         context: &context,
         input: [first][..].into(),
-        arriving,
-        requests,
-        request_bytes,
-        output,
-        refusals,
-        is_active,
+        arriving: Default::default(),
+        requests: Default::default(),
+        request_bytes: Default::default(),
+        output: Default::default(),
+        refusals: Default::default(),
+        is_active: Default::default(),
     };
     if let Err(Malformed(reason)) =
-        connection.run(stream, (sent_notices, sent_checks), [&anonymous, &budgets.broker], permit).await
+        connection.run(stream, sent_notices, sent_checks, [&anonymous, &budgets.broker], permit).await
     {
         context.warn(0, &ResponseCode::SystemError.with(format!("{reason}; closing the connection")));
     }
@@ -117,7 +116,8 @@ impl Connection<'_> {
     async fn run(
         &mut self,
         stream: Stream,
-        (mut notices, mut checks): (mpsc::Receiver<Notice>, mpsc::Receiver<Box<Check>>),
+        mut notices: mpsc::Receiver<Notice>,
+        mut checks: mpsc::Receiver<Box<Check>>,
         budgets: [&Budget; 2],
         permit: &ConnectionPermit,
     ) -> Result<(), Malformed> {
@@ -195,7 +195,7 @@ impl Connection<'_> {
                 self.input = self.input[..].into();
             }
             if !request.is_response() {
-                self.request_bytes = self.request_bytes + size;
+                self.request_bytes += size;
                 self.is_active = true;
                 self.requests.push(Box::pin(async move {
                     let _charge = charge;

@@ -133,7 +133,8 @@ impl Context {
         let namespace = names::namespace(namespace.unwrap_or_default(), &self.peer.namespace)?;
         let credentials = self.peer.credentials(
             namespace.tenant(),
-            (access_key, token),
+            access_key,
+            token,
             signed(request),
             &signature(request),
         );
@@ -158,9 +159,14 @@ impl Context {
             }
         });
         let identity = identity.map(str::to_owned);
-        let (consumers, check_backs) = Default::default();
-        let caller =
-            Arc::new(Caller { identity, key, client, consumers, check_backs, inbox: Default::default() });
+        let caller = Arc::new(Caller {
+            identity,
+            key,
+            client,
+            consumers: Default::default(),
+            check_backs: Default::default(),
+            inbox: Default::default(),
+        });
         self.callers.known.lock().push(caller.clone());
         Ok(caller)
     }

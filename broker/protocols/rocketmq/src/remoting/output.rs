@@ -54,8 +54,8 @@ impl Output {
         while let Some((first, _)) = self.chunks.front_mut().filter(|_| written > 0) {
             let step = written.min(first.len());
             first.advance(step);
-            written = written - step;
-            self.queued = self.queued - step;
+            written -= step;
+            self.queued -= step;
             self.chunks.pop_front_if(|it| it.0.is_empty());
         }
         self.tail.drain(..written);

@@ -128,7 +128,7 @@ pub(super) async fn pull(
             Box::pin(retries::defer(caller, group, &topic, early)).await?;
         }
     }
-    let (code, mut next) = match from.clamp(first, end.max(first)) {
+    let (code, next) = match from.clamp(first, end.max(first)) {
         moved if moved != from => (ResponseCode::OffsetMoved, moved),
         _ if !deliveries.is_empty() => (ResponseCode::Success, next),
         _ if next > from => (ResponseCode::NoMatchingMessage, next),
@@ -139,25 +139,33 @@ pub(super) async fn pull(
     *charge = cx.closed.run_until_cancelled(cx.budget.take(bytes as u64)).await;
     cx.peer.deps.metrics.count(Counter::Sent, deliveries.len());
     let mut body = Vec::with_capacity(bytes);
-    let name = topic.resource.name.as_str();
-    let is_retry = name.strip_prefix(RETRY_PREFIX) == Some(group);
-    let cluster = &cx.peer.deps.core.config().cluster;
-    for delivery @ Delivery { index, publish_ms: stored_ms, .. } in deliveries {
-        let offset = Locator { is_retry, queue, index }.to_offset();
-        let length = body.len();
-        record::put(
-            &mut body,
-            &identified(delivery),
-            &Place { cluster, host: cx.local, topic: name, queue, index, offset, stored_ms, is_half: false },
-        );
-        // Bodies that gRPC's producers have compressed grow here.
-        if length > 0 && body.len() > BODY_BYTES_MAX {
-            body.truncate(length);
-            next = index;
-            break;
-        }
-    }
+    let next = put_records(cx, &mut body, group, &topic.resource.name, queue, deliveries).unwrap_or(next);
     response.code = code as i32;
     response.body = body.into();
     Ok(response.with("nextBeginOffset", next).with("suggestWhichBrokerId", 0))
+}
+
+/// Appends the deliveries to a response's body. Returns the index of the first one that does not fit.
+fn put_records(
+    cx: &Context,
+    body: &mut Vec<u8>,
+    group: &str,
+    topic: &str,
+    queue: u32,
+    deliveries: Vec<Delivery>,
+) -> Option<u64> {
+    let is_retry = topic.strip_prefix(RETRY_PREFIX) == Some(group);
+    let cluster = &cx.peer.deps.core.config().cluster;
+    for delivery @ Delivery { index, publish_ms: stored_ms, .. } in deliveries {
+        let offset = Locator { is_retry, queue, index }.to_offset();
+        let place = Place { cluster, host: cx.local, topic, queue, index, offset, stored_ms, is_half: false };
+        let length = body.len();
+        record::put(body, &identified(delivery), &place);
+        // Bodies that gRPC's producers have compressed grow here.
+        if length > 0 && body.len() > BODY_BYTES_MAX {
+            body.truncate(length);
+            return Some(index);
+        }
+    }
+    None
 }

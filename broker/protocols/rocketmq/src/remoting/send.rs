@@ -217,7 +217,8 @@ async fn send_to(
         let id = Box::pin(transactions::begin(
             cx,
             caller,
-            (&topic, queue),
+            &topic,
+            queue,
             fields.get(names.group),
             messages.remove(0),
         ))
@@ -241,7 +242,7 @@ async fn store(caller: &Caller, topic: &OpenTopic, queue: u32, mut messages: Vec
     };
     let Some(due_ms) = messages[0].deliver_at_ms else {
         let bytes_max = BURST_BYTES_MAX.min(caller.client.deps.core.config().max_message() / 8);
-        let published = topic.bursts.publish(topic.publisher().await?, (queue, messages), bytes_max);
+        let published = topic.bursts.publish(topic.publisher().await?, queue, messages, bytes_max);
         return Ok(stored(published.await.map_err(|error| topic.failed(error))?, None));
     };
     let mut message = messages.remove(0);

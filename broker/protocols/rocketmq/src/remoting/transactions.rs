@@ -27,7 +27,8 @@ pub(super) fn is_half(message: &Message) -> bool {
 pub(super) async fn begin(
     cx: &Context,
     caller: &Caller,
-    (topic, queue): (&OpenTopic, u32),
+    topic: &OpenTopic,
+    queue: u32,
     group: &str,
     mut message: Message,
 ) -> Result<u64> {
@@ -47,7 +48,7 @@ pub(super) async fn begin(
     let mut request =
         Request { entry: entry.into_bytes(), ..Request::new(Operation::Prepare, topic.name.local(), id) };
     group.clone_into(&mut request.header.group);
-    prepare(&caller.client, topic, (request, message), own_delay.map(|seconds| 1000 * u64::from(seconds)))
+    prepare(&caller.client, topic, request, message, own_delay.map(|seconds| 1000 * u64::from(seconds)))
         .await?;
     cx.check_back.resume(topic.name.namespace());
     Ok(id)

@@ -59,8 +59,13 @@ pub(crate) struct Timers {
 impl Timers {
     pub(crate) fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Arc<Self> {
         let client = leases.client("broker", "rocketmq");
-        let (movers, log) = Default::default();
-        let this = Arc::new(Self { core: core.clone(), leases: leases.clone(), client, movers, log });
+        let this = Arc::new(Self {
+            core: core.clone(),
+            leases: leases.clone(),
+            client,
+            movers: Default::default(),
+            log: Default::default(),
+        });
         core.rpc().serve_in_tasks(&this, |this, _, Wake(namespace), mut stream| async move {
             this.keep_running(namespace);
             stream.sender.send(());

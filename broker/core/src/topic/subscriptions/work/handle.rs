@@ -94,7 +94,8 @@ impl<P: WorkProtocol> WorkQueue<P> {
     /// The queue takes the entries of `consumer`, or else scans the log.
     pub(in crate::topic) async fn open(
         topic: &TopicHandle,
-        (name, consumer): (SubscriptionName, Option<ConsumerKey>),
+        name: SubscriptionName,
+        consumer: Option<ConsumerKey>,
         protocol: P,
         queue: Queue<P::Sink>,
     ) -> Result<Self, TopicError> {
@@ -112,7 +113,7 @@ impl<P: WorkProtocol> WorkQueue<P> {
             let decoder =
                 Arc::new(Decoder { protocol, assembler: Assembler::new(&handle, topic.context.clone()) });
             let loader = Loader { decoder, address, job: None, progress: None };
-            sub.work = Some(Box::new(Work::new(sub, topic, consumer, (queue, loader))));
+            sub.work = Some(Box::new(Work::new(sub, topic, consumer, queue, loader)));
             if !sub.is_durable() {
                 subs.ephemeral.get_or_insert_default().queues.insert(sub.name.clone());
             }

@@ -66,7 +66,8 @@ impl<P: WorkProtocol> Work<P> {
         sub: &mut Subscription,
         topic: &mut TopicState,
         consumer: Option<ConsumerKey>,
-        (mut queue, loader): (Queue<P::Sink>, Loader<P>),
+        mut queue: Queue<P::Sink>,
+        loader: Loader<P>,
     ) -> Self {
         let floor = sub.acks.floor();
         let mut source = Source::new(consumer, sub.acks.floor());

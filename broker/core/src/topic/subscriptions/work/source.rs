@@ -51,19 +51,17 @@ pub(in crate::topic) struct Source {
 
 impl Source {
     pub(super) fn new(consumer: Option<ConsumerKey>, floor: Position) -> Self {
-        let (acked, places, prefetched, prefetched_bytes, requested, scanned_ms, chunks, acks) =
-            Default::default();
         Self {
             consumer,
-            acked,
-            places,
-            prefetched,
-            prefetched_bytes,
-            requested,
+            acked: Default::default(),
+            places: Default::default(),
+            prefetched: Default::default(),
+            prefetched_bytes: Default::default(),
+            requested: Default::default(),
             scanned: (floor, None),
-            scanned_ms,
-            chunks,
-            acks,
+            scanned_ms: Default::default(),
+            chunks: Default::default(),
+            acks: Default::default(),
         }
     }
 

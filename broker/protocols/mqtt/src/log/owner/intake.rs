@@ -74,7 +74,7 @@ impl Intake {
 
     async fn try_append(&mut self, WithBody((number, (shard, epoch)), entry): Append) -> Outcome {
         let arrival = if epoch & MOVED == 0 { Arrival::New } else { Arrival::Moved };
-        let shard = (shard, epoch & !MOVED);
+        let epoch = epoch & !MOVED;
         let summary = Summary::of(&entry).ok_or_else(|| LogError::Refused("malformed entry".to_owned()))?;
         let partition = match &self.partition {
             Some(partition) => Arc::clone(partition),
@@ -91,7 +91,8 @@ impl Intake {
         let appender = self.prepare(&partition, size, arrival).await;
         loop {
             let settled = partition.settled.notified();
-            let admission = partition.state.lock().admit(shard, &summary, &entry, appender.as_ref().err())?;
+            let admission =
+                partition.state.lock().admit(shard, epoch, &summary, &entry, appender.as_ref().err())?;
             match admission {
                 Admission::New => break,
                 Admission::InProgress => settled.await,

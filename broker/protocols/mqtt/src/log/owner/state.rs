@@ -99,7 +99,8 @@ impl State {
     /// Decides on an entry. If it is new and there is a `refusal`, that is returned.
     pub(super) fn admit(
         &mut self,
-        (shard, epoch): (u32, u64),
+        shard: u32,
+        epoch: u64,
         summary: &Summary,
         entry: &Bytes,
         refusal: Option<&LogError>,
@@ -228,7 +229,7 @@ mod tests {
 
         let mut state = State::restore(rows.into(), 20, true).unwrap();
         assert_eq!(
-            (state.applied(), state.admit((0, 1), &summary, &entry, None)),
+            (state.applied(), state.admit(0, 1, &summary, &entry, None)),
             (9, Ok(Admission::Duplicate))
         );
         assert_eq!(state.retained.page("#", None, 0).entries[0].index, 8);
@@ -240,17 +241,14 @@ mod tests {
     fn a_repeat_is_confirmed_only_when_its_original_is_durable() {
         let mut state = State::default();
         let (summary, entry) = entry(3);
-        assert_eq!(state.admit((0, 1), &summary, &entry, None), Ok(Admission::New));
-        assert_eq!(state.admit((0, 1), &summary, &entry, None), Ok(Admission::InProgress));
+        assert_eq!(state.admit(0, 1, &summary, &entry, None), Ok(Admission::New));
+        assert_eq!(state.admit(0, 1, &summary, &entry, None), Ok(Admission::InProgress));
         state.checkpoint(1, 0);
         assert_eq!(state.floor(), 0);
         state.settle(&summary, &entry, None);
-        assert_eq!(state.admit((0, 1), &summary, &entry, None), Ok(Admission::New));
+        assert_eq!(state.admit(0, 1, &summary, &entry, None), Ok(Admission::New));
         state.settle(&summary, &entry, Some(1));
-        assert_eq!(
-            state.admit((0, 1), &summary, &entry, Some(&LogError::TooLarge)),
-            Ok(Admission::Duplicate)
-        );
+        assert_eq!(state.admit(0, 1, &summary, &entry, Some(&LogError::TooLarge)), Ok(Admission::Duplicate));
     }
 
     #[test]
@@ -258,9 +256,9 @@ mod tests {
         let mut state = State::default();
         let old = entry(3);
         let new = entry(4);
-        assert_eq!(state.admit((0, 2), &new.0, &new.1, None), Ok(Admission::New));
-        assert_eq!(state.admit((0, 1), &old.0, &old.1, None), Ok(Admission::Fenced));
-        assert_eq!(state.admit((1, 1), &old.0, &old.1, None), Ok(Admission::New));
+        assert_eq!(state.admit(0, 2, &new.0, &new.1, None), Ok(Admission::New));
+        assert_eq!(state.admit(0, 1, &old.0, &old.1, None), Ok(Admission::Fenced));
+        assert_eq!(state.admit(1, 1, &old.0, &old.1, None), Ok(Admission::New));
     }
 
     #[test]

@@ -138,7 +138,7 @@ impl World {
                 };
                 let (plans, dropped) = self.state.plan_parking(&below, &self.floors(0), limits, self.now_ms);
                 self.plans = plans;
-                self.dropped = self.dropped + dropped.messages;
+                self.dropped += dropped.messages;
             }
             Some(plan) if plan.wanted().is_empty() || self.state.parked.is_full() => {
                 self.state.parked.finish(&plan)
