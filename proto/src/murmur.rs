@@ -1,47 +1,16 @@
 //! Murmur3 (x86, 32 bits, seed 0): the hash that maps a message key to a partition and to a Key_Shared slot.
 //!
-//! Clients compute the same value on their side, so it may never change. Pulsar drops the sign bit;
-//! [`key_hash`] is that form.
-
-const C1: u32 = 0xcc9e_2d51;
-const C2: u32 = 0x1b87_3593;
-
-fn scramble(word: u32) -> u32 {
-    word.wrapping_mul(C1).rotate_left(15).wrapping_mul(C2)
-}
-
-/// The 32-bit Murmur3 hash of `bytes` with seed 0, including the sign bit that `key_hash` drops.
-#[must_use]
-pub fn murmur3_32(bytes: &[u8]) -> u32 {
-    let mut hash = 0u32;
-    let (words, tail) = bytes.as_chunks::<4>();
-    for word in words {
-        hash ^= scramble(u32::from_le_bytes(*word));
-        hash = hash.rotate_left(13).wrapping_mul(5).wrapping_add(0xe654_6b64);
-    }
-    if !tail.is_empty() {
-        let mut last = [0u8; 4];
-        last[..tail.len()].copy_from_slice(tail);
-        hash ^= scramble(u32::from_le_bytes(last));
-    }
-    // The algorithm folds in the length modulo 2^32.
-    hash ^= bytes.len() as u32;
-    hash ^= hash >> 16;
-    hash = hash.wrapping_mul(0x85eb_ca6b);
-    hash ^= hash >> 13;
-    hash = hash.wrapping_mul(0xc2b2_ae35);
-    hash ^ (hash >> 16)
-}
+//! Clients compute the same value on their side, so it may never change.
 
 /// Pulsar's hash of a key: Murmur3 without the sign bit, so 0 to 2^31-1.
 #[must_use]
 pub fn key_hash(key: &[u8]) -> u32 {
-    murmur3_32(key) & 0x7fff_ffff
+    murmur3::murmur3_32_of_slice(key, 0) & 0x7fff_ffff
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{key_hash, murmur3_32};
+    use super::key_hash;
 
     #[test]
     fn published_vectors() {
@@ -62,7 +31,7 @@ mod tests {
             (b"The quick brown fox jumps over the lazy dog", 0x2e4f_f723),
         ];
         for (bytes, expected) in vectors {
-            assert_eq!(murmur3_32(bytes), expected, "{bytes:02x?}");
+            assert_eq!(key_hash(bytes), expected & 0x7fff_ffff, "{bytes:02x?}");
         }
     }
 

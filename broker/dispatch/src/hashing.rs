@@ -9,25 +9,7 @@ pub(crate) const FAILOVER_POINTS: u32 = 100;
 /// Murmur3 x86 32 bit with seed 0, masked to 31 bits.
 #[must_use]
 pub fn murmur3_31(data: &[u8]) -> u32 {
-    const C1: u32 = 0xcc9e_2d51;
-    const C2: u32 = 0x1b87_3593;
-    let mix = |k: u32| k.wrapping_mul(C1).rotate_left(15).wrapping_mul(C2);
-    let mut chunks = data.chunks_exact(4);
-    let mut h = 0u32;
-    for chunk in &mut chunks {
-        let k = u32::from_le_bytes([chunk[0], chunk[1], chunk[2], chunk[3]]);
-        h = (h ^ mix(k)).rotate_left(13).wrapping_mul(5).wrapping_add(0xe654_6b64);
-    }
-    let tail = chunks.remainder();
-    if !tail.is_empty() {
-        let k = tail.iter().rev().fold(0u32, |k, byte| (k << 8) | u32::from(*byte));
-        h ^= mix(k);
-    }
-    // As in the reference implementation, the length is taken modulo 2^32.
-    h ^= data.len() as u32;
-    h = (h ^ (h >> 16)).wrapping_mul(0x85eb_ca6b);
-    h = (h ^ (h >> 13)).wrapping_mul(0xc2b2_ae35);
-    (h ^ (h >> 16)) & 0x7fff_ffff
+    murmur3::murmur3_32_of_slice(data, 0) & 0x7fff_ffff
 }
 
 /// The 31-bit sticky hash of a key, before it is reduced to a hash slot.

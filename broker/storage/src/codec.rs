@@ -24,12 +24,8 @@ pub enum DecodeError {
 /// A subscription's properties.
 pub type Properties = BTreeMap<String, String>;
 
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
+pub(crate) fn put_varint(out: &mut Vec<u8>, value: u64) {
+    prost::encoding::encode_varint(value, out);
 }
 
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -81,18 +77,8 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn varint(&mut self) -> Decoded<u64> {
-        let mut value = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            if shift == 63 && byte > 1 {
-                break;
-            }
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(value);
-            }
-        }
-        Err(DecodeError::Damaged("number does not fit in 64 bits"))
+        prost::encoding::decode_varint(&mut self.0)
+            .map_err(|_| DecodeError::Damaged("number is truncated or exceeds 64 bits"))
     }
 
     pub(crate) fn bytes(&mut self) -> Decoded<&'a [u8]> {

@@ -2,6 +2,7 @@
 
 use crate::gateway::NewMessage;
 use bytes::Bytes;
+use geminga_broker_core::iso_time::parse_iso;
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -79,60 +80,5 @@ impl ProducerMessage {
             ..Default::default()
         };
         Ok(NewMessage { metadata, payload })
-    }
-}
-
-/// Splits `text` into `N` unsigned numbers of at most four digits.
-fn numbers<const N: usize>(text: &str, separator: char) -> Option<[i64; N]> {
-    let number =
-        |part: &str| (part.len() <= 4 && !part.starts_with(['+', '-'])).then(|| part.parse().ok())?;
-    text.split(separator).map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
-}
-
-/// Parses a time such as `2024-05-01T12:00:00.5+02:00` to milliseconds since 1970.
-pub fn parse_iso(text: &str) -> Option<u64> {
-    let (date, rest) = text.split_once('T')?;
-    let (time, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
-    let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-    let [year, month, day] = numbers(date, '-')?;
-    let [hour, minute, second] = numbers(time, ':')?;
-    let [zone_hours, zone_minutes] =
-        if zone == "Z" { [0, 0] } else { numbers(zone.strip_prefix(['+', '-'])?, ':')? };
-    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let lengths = [31, 28 + i64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let (earlier_months, later_months) = lengths.split_at_checked(usize::try_from(month - 1).ok()?)?;
-    let is_valid = (1..=*later_months.first()?).contains(&day)
-        && hour.max(zone_hours) < 24
-        && minute.max(second).max(zone_minutes) < 60
-        && fraction.bytes().all(|byte| byte.is_ascii_digit());
-    let leap_days = |year: i64| year / 4 - year / 100 + year / 400;
-    let days = (year - 1970) * 365 + leap_days(year - 1) - leap_days(1969)
-        + earlier_months.iter().sum::<i64>()
-        + day
-        - 1;
-    let offset = (zone_hours * 60 + zone_minutes) * if zone.starts_with('-') { -1 } else { 1 };
-    let seconds = ((days * 24 + hour) * 60 + minute - offset) * 60 + second;
-    let millis: i64 = format!("{fraction:0<3.3}").parse().ok()?;
-    u64::try_from(seconds * 1000 + millis).ok().filter(|_| is_valid)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use geminga_broker_core::iso_time::iso_java;
-    use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
-
-    proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
-        #[test]
-        fn times_round_trip_in_any_zone(ms in 10_000_000..200_000_000_000_000u64, at in 0..19usize, text: String) {
-            let utc = iso_java(ms as i64);
-            prop_assert_eq!(parse_iso(&utc), Some(ms));
-            prop_assert_eq!(parse_iso(&utc.replace('Z', "+02:30")), Some(ms - 9_000_000));
-            prop_assert_eq!(parse_iso(&utc.replace('Z', "-01:00")), Some(ms + 3_600_000));
-            prop_assert_eq!(parse_iso(&format!("{}{text}?{}", &utc[..at], &utc[at..])), None);
-        }
     }
 }
