@@ -6,6 +6,7 @@ import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
 from harness.names import unique
+from harness.rest import request
 from harness.server import Server
 from harness.waiting import wait_until
 
@@ -143,6 +144,13 @@ def test_the_overview_and_the_health_checks(api: Api, channel: Channel) -> None:
 )
 def test_bad_input_is_refused(api: Api, method: str, path: str, body: object) -> None:
     assert api.status(method, path, body) == 400
+
+
+def test_a_queue_without_a_name_is_refused(server: Server) -> None:
+    binding = {"source": "amq.topic", "destination_type": "queue", "routing_key": "#"}
+    assert Api(server.http, server.address).status("POST", "definitions/%2F", {"bindings": [binding]}) == 400
+    for method, action, body in (("GET", "messages", None), ("POST", "purge", None), ("POST", "redrive", "{}")):
+        assert request(server.http, method, f"/admin/v2/namespaces/public/default/amqpQueues/{action}?name=", body)[0] == 404
 
 
 def test_what_nservicebus_checks_at_its_start(api: Api, channel: Channel) -> None:

@@ -80,6 +80,10 @@ impl Access {
     }
 
     fn queue(&self, name: &str) -> Resource {
+        // The empty name has no topic. A client that may see all queues learns that there is no such queue.
+        if name.is_empty() {
+            return self.all_queues();
+        }
         Resource::Subscription(topic_of(&self.namespace, name), SUBSCRIPTION.clone())
     }
 

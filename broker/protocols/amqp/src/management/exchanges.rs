@@ -11,9 +11,10 @@ use serde_json::{Value as Json, json};
 /// Parses `source`, `destination`, `destination_type`, `routing_key` and `arguments`.
 fn parse_binding(body: &Json) -> Result<Binding> {
     let text = |name: &str| short(body[name].as_str().unwrap_or_default());
+    let name = text("destination")?;
     let destination = match body["destination_type"].as_str() {
-        Some("queue") if body["destination"] != "" => Destination::Queue(text("destination")?),
-        Some("exchange") => Destination::Exchange(text("destination")?),
+        Some("queue") if !name.is_empty() => Destination::Queue(name),
+        Some("exchange") => Destination::Exchange(name),
         _ => return Err(Exception::precondition("the destination must be a queue or an exchange").into()),
     };
     Ok(Binding {
