@@ -44,8 +44,7 @@ impl Sessions {
         let partitions = self.advance(cx, &key, &request)?;
         partitions.update(cx, &request);
         let settings = partitions.settings(cx).await;
-        let mut answer = Answer::default();
-        answer.lock_ms = settings.lock_ms;
+        let mut answer = Answer { lock_ms: settings.lock_ms, ..Answer::default() };
         let mut acknowledgements = Vec::new();
         for topic in &mut request.base.topics {
             for asked in &mut topic.partitions {
