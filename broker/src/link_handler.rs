@@ -16,8 +16,8 @@ pub(crate) struct LinkHandler {
 }
 
 impl Handler for LinkHandler {
-    fn request(&self, service: Service, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(self.core.rpc().answer(service, request))
+    fn request(&self, _: Service, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(self.core.rpc().answer(request))
     }
 
     fn stream(&self, service: Service, header: Bytes, stream: Stream) -> BoxFuture<'_, ()> {
@@ -25,7 +25,7 @@ impl Handler for LinkHandler {
             if service == Service::Relay {
                 self.pulsar.serve_relayed(&header, stream).await;
             } else if let Some(stream) = self.streams.admit(stream) {
-                self.core.rpc().accept(service, header, stream).await;
+                self.core.rpc().accept(header, stream).await;
             }
         })
     }

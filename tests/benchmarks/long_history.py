@@ -94,19 +94,20 @@ def measure_history(binary: str, root: Path, ledgers: int) -> None:
 
 
 def measure_backlog(binaries: tuple[str, str], root: Path, ledgers: int, kills: int | None) -> None:
-    """The first binary writes the ledgers. With a number of `kills`, the level is raised, and the broker killed so often."""
+    """The first binary writes the ledgers. With a number of `kills`, the broker is killed so often."""
     with history_cluster(binaries[0], root, deletion_lag_s="5") as cluster:
         topic = History(cluster.url, cluster.http)
         topic.publish(ledgers)
         if binaries[0] != binaries[1]:
             drop_revisions(cluster)
         cluster.binary = os.path.abspath(binaries[1])
-        for bookie in cluster.names("bookie"):
-            cluster.terminate(bookie)
+        bookies = cluster.names("bookie")
+        for name in ["broker-0", *bookies]:
+            cluster.terminate(name)
+        offline(cluster, "cluster-level", "--raise")
+        for bookie in bookies:
             cluster.start_bookie(bookie)
-        restart(cluster)
-        if kills is not None:
-            offline(cluster, "cluster-level", "--raise")
+        cluster.start_broker("broker-0")
         begun = time.monotonic()
         topic.offload()
         for number in range(kills or 0):
@@ -129,7 +130,7 @@ def main() -> None:
     parser.add_argument("--old", help="the binary of release 0.2, to write such a backlog too")
     arguments = parser.parse_args()
     cases: list[tuple[str, str | None, int | None]] = [("new", arguments.binary, None)]
-    cases += [("converted under 20 kills", arguments.old, 20), ("level 6", arguments.old, None)]
+    cases += [("converted under 20 kills", arguments.old, 20)]
     with tempfile.TemporaryDirectory(prefix="geminga-history-") as root:
         for ledgers in (arguments.backlog // 10, arguments.backlog):
             for name, writer, kills in cases:

@@ -155,6 +155,18 @@ class Deployment(Endpoints, ExitStack):
         if self.peer_server:
             self.peer_server.kill()
 
+    def cluster_level(self, *flags: str) -> str:
+        """Runs `geminga admin cluster-level`. A standalone server must be stopped."""
+        if isinstance(self.nodes, Server):
+            place = f"--data-dir={self.nodes.data_dir}"
+        else:
+            config = self.directory / "admin.toml"
+            config.write_text(f'broker = {{ cluster = "{self.nodes.name}", metadata.url = "etcd:{self.nodes.etcd_url}" }}')
+            place = f"--config={config}"
+        done = self.attempt("admin", "cluster-level", place, *flags)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
     def require_authentication(self) -> None:
         """Restarts the broker. It then accepts the tokens of `harness.security`, and `rest` no longer works.
 
@@ -164,7 +176,7 @@ class Deployment(Endpoints, ExitStack):
         role = "standalone" if isinstance(self.nodes, Server) else "broker"
         self.stop_broker()
         if isinstance(self.nodes, Server):
-            self.attempt("admin", "cluster-level", "--raise", f"--data-dir={self.nodes.data_dir}").check_returncode()
+            self.cluster_level("--raise")
         self.start_broker(variables(f"{role}_auth", token_secret_key_file=str(key), super_users="admin"))
 
     def attempt(self, *arguments: str) -> subprocess.CompletedProcess[str]:

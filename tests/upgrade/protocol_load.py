@@ -185,7 +185,6 @@ def prepare_level_7(nodes: Cluster, admin: GemingaAdmin) -> None:
 
 
 Connect = Callable[[ExitStack, Cluster, str], Exchange]
-LEVEL_7_PROTOCOLS: dict[str, Connect] = {"kafka-share": kafka_share, "rocketmq-remoting": rocketmq_remoting}
 PROTOCOLS: dict[str, Connect] = {
     "amqp": amqp,
     "kafka": kafka,
@@ -194,7 +193,8 @@ PROTOCOLS: dict[str, Connect] = {
     "nsq": nsq,
     "rocketmq": rocketmq,
     "websocket": websocket,
-    **LEVEL_7_PROTOCOLS,
+    "kafka-share": kafka_share,
+    "rocketmq-remoting": rocketmq_remoting,
 }
 
 
@@ -229,9 +229,9 @@ class Worker(threading.Thread):
 
 
 class ProtocolLoad(ExitStack):
-    """Runs until the `with` block ends. `level` is the cluster level at the start."""
+    """Runs until the `with` block ends. """
 
-    def __init__(self, nodes: Cluster, level: int) -> None:
+    def __init__(self, nodes: Cluster) -> None:
         super().__init__()
         brokers, stopping, shared = nodes.names("broker"), threading.Event(), set[bytes]()
         nodes.rest(brokers[0], "PUT", f"/admin/v2/{TOPICS}/load-kafka/partitions", 2)
@@ -239,12 +239,10 @@ class ProtocolLoad(ExitStack):
         topic = admin.topic("load-rocketmq", "TRANSACTION")
         for broker in brokers:
             admin.group(broker, topic)
-        if level >= 7:
-            prepare_level_7(nodes, admin)
-        protocols = [name for name in PROTOCOLS if level >= 7 or name not in LEVEL_7_PROTOCOLS]
+        prepare_level_7(nodes, admin)
         self.workers = [
             Worker(nodes, protocol, broker, shared if protocol == "mqtt-shared" else set(), stopping)
-            for protocol, broker in itertools.product(protocols, brokers)
+            for protocol, broker in itertools.product(PROTOCOLS, brokers)
         ]
         for worker in self.workers:
             worker.start()

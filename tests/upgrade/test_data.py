@@ -77,6 +77,8 @@ def test_fixture(binary: str, release: Release, kind: str, tmp_path: Path) -> No
     with Deployment(binary, tmp_path, kind, release, tmp_path if expected["offloaded"] else None) as server:
         if isinstance(server.nodes, Cluster):
             etcd_dump.restore(server.nodes.etcd_url, json.loads((tmp_path / "etcd.json").read_text()))
+            if release.level < 7:
+                server.cluster_level("--raise")
         if (tmp_path / "peer").exists():
             server.add_peer()
 
@@ -84,6 +86,7 @@ def test_fixture(binary: str, release: Release, kind: str, tmp_path: Path) -> No
         check(server, expected, "after the upgrade")
         call_each("after_upgrade", server, states)
         server.stop()
+        assert "is at level 7." in server.cluster_level()
 
         server.settings |= FREQUENT_SWEEPS if release.level >= 7 else {}
         server.start(clock.RESTART if states else None)

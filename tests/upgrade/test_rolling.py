@@ -2,7 +2,7 @@
 
 The load and its checks are those of e2e/cluster/faults.py: no acknowledged record may be lost, changed or reordered, and no
 message may return after its acknowledgement got a receipt. Subscriptions without consumers must keep their exact positions.
-A release with more protocols than Pulsar also gets the load of protocol_load.py, and first an upgrade that is rolled back.
+The other protocols get the load of protocol_load.py. A first upgrade is rolled back.
 """
 
 import argparse
@@ -23,7 +23,7 @@ from harness.waiting import wait_until
 
 from . import traffic
 from .protocol_load import ProtocolLoad
-from .releases import ALL_PORTS, RELEASES
+from .releases import RELEASES
 
 # Enough topics to have some in both halves of most bundles.
 IDLE_TOPICS = [f"{NAMESPACE}/idle-{number}" for number in range(24)]
@@ -74,7 +74,7 @@ class Upgrade(NodesWorkload):
         return [int(level) for level in re.findall(r"level (\d+)", self.cluster_level().splitlines()[0])]
 
     def prepare(self) -> None:
-        """Gives every broker a bundle, which release 0.1 assigns to the broker that is asked first."""
+        """Gives every broker a bundle."""
         topics = {self.nodes.bundle(topic, "broker-0"): topic for topic in (name.rsplit("/", 1)[1] for name in IDLE_TOPICS)}
         for topic, broker in zip(topics.values(), itertools.cycle(self.nodes.names("broker"))):
             self.nodes.owner(topic, broker)
@@ -98,7 +98,7 @@ class Upgrade(NodesWorkload):
         nodes, old_binary = self.nodes, self.nodes.binary
         bookies, brokers = nodes.names("bookie"), nodes.names("broker")
         self.check_idle_subscriptions("at the start")
-        with ProtocolLoad(nodes, old_level) as load:
+        with ProtocolLoad(nodes) as load:
             self.replace("try", binary, bookies + brokers, load.check)
             self.replace("roll back", old_binary, brokers[:1], load.check)
             # Each release now owns everything once, with clients on the other.
@@ -135,13 +135,13 @@ class Upgrade(NodesWorkload):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_rolling_upgrade(binary, etcd, scenario_consumer, audit, seed, release, tmp_path):
+def test_rolling_upgrade(binary, etcd, scenario_consumer, audit, seed, tmp_path):
+    release = RELEASES[-1]
     with Cluster(release.binary(), tmp_path, etcd, settings=SMALL_FILES, broker_ports=release.ports) as nodes:
         nodes.start(brokers=3)
         upgrade = Upgrade(argparse.Namespace(consumer=scenario_consumer, audit=audit, rate=100, seed=seed), nodes)
         upgrade.prepare()
         with upgrade.running():
-            (upgrade.run_protocols if release.ports == ALL_PORTS else upgrade.run)(binary, release.level)
+            upgrade.run_protocols(binary, release.level)
         upgrade.check_idle_subscriptions("after kill -9 of all brokers")
     print(f"figure: rolling upgrade from {release}: {len(upgrade.writer.acked)} acknowledged: 0 violations")

@@ -9,7 +9,6 @@
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `cluster_level` | allows new formats once the cluster does |
 //! | `dead_ids` | applies the dead-id watermark |
 //! | `error` | [`NodeError`] |
 //! | `http` | the HTTP port: metrics, health and readiness |
@@ -23,7 +22,6 @@
 //! | `liveness` | the leased key `live/b/{id}` |
 
 mod clone_detection;
-mod cluster_level;
 mod dead_ids;
 mod error;
 mod free_space;
@@ -35,7 +33,6 @@ pub mod rollback_detection;
 mod scrub_report;
 mod status_report;
 
-pub use cluster_level::follow_level;
 pub use dead_ids::follow_watermark;
 pub use error::NodeError;
 pub use http::HttpServer;
@@ -283,7 +280,7 @@ impl Node {
         free_space::spawn_reporter(&config.store, &parts, &bookie, &service_tasks);
         report_scrubs(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         follow_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
-        follow_level(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
+        bookie.allow_bulk_files();
         let metadata = parts.metadata;
         let key = keys.live_bookie(bookie.id());
         let liveness =

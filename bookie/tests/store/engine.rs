@@ -1,6 +1,6 @@
 //! Tests of the running store with its threads, mostly on a real disk through the in-process transport.
 
-use geminga_bookie::node::{follow_level, follow_watermark};
+use geminga_bookie::node::follow_watermark;
 use geminga_bookie::test_values::patterned as entry;
 use geminga_bookie::{Bookie, Config, InProcess};
 use geminga_bookie_client::entry::Entry;
@@ -210,16 +210,13 @@ async fn shards_share_the_work_and_remember_their_layout() {
 }
 
 #[tokio::test]
-async fn the_format_stays_readable_for_the_previous_release_below_the_cluster_level() {
-    for (level, version) in [(Level::QUEUES, 2), (Level::EXTENDED_STATE, 3)] {
+async fn the_format_changes_only_once_bulk_files_are_allowed() {
+    for (is_allowed, version) in [(false, 2), (true, 3)] {
         let dir = tempfile::tempdir().unwrap();
-        let meta = Arc::new(MemoryStore::new(SystemClock::shared()));
-        let keys = Keys::new("test");
-        meta.txn(Txn { compares: vec![], ops: vec![Op::put(keys.cluster_level(), level.encode())] })
-            .await
-            .unwrap();
         let node = Node::start(Config { write_cache: 1 << 20, ..config(dir.path()) });
-        follow_level(meta, keys, &node.bookie, &node.tasks);
+        if is_allowed {
+            node.bookie.allow_bulk_files();
+        }
         let stored = || {
             let file = RealDisk.open(&dir.path().join("bookie/FORMAT"), OpenMode::Read).unwrap();
             let mut head = [0; 9];

@@ -75,13 +75,3 @@ pub(super) const TOPIC: &[&str] = &[
     "subscriptionExpirationTime",
     "subscriptionTypesEnabled",
 ];
-
-/// The policies that brokers below cluster level 3 ignore. They can be set only once the cluster is at that level.
-pub(super) const FROM_LEVEL_3: &[&str] = &[
-    "encryptionRequired",
-    "inactiveTopicPolicies",
-    "maxMessageSize",
-    "schemaAutoUpdateCompatibilityStrategy",
-    "subscriptionExpirationTime",
-    "subscriptionTypesEnabled",
-];

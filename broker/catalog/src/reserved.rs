@@ -85,7 +85,7 @@ pub enum Table {
     MqttSessions = 3,
     /// AMQP exchanges, queues and bindings.
     AmqpTopology = 4,
-    /// The members and queue locks of RocketMQ's Remoting groups. It needs cluster level 7.
+    /// The members and queue locks of RocketMQ's Remoting groups.
     RocketMqGroups = 5,
 }
 

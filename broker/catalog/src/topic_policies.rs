@@ -91,7 +91,7 @@ pub struct TopicPolicies {
     /// Whether a topic that has a schema rejects producers without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_validation_enforced: Option<bool>,
-    /// Whether Pulsar's schemas and the topic's subject are one history. It needs cluster level 7.
+    /// Whether Pulsar's schemas and the topic's subject are one history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_conversion: Option<bool>,
     /// Whether subscriptions are created automatically.
@@ -122,7 +122,7 @@ pub struct TopicRecord {
     /// The topic configs that Kafka clients have set. It is not empty once they use the topic.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, String>,
-    /// Set if a mirror has created the topic. It needs cluster level 7.
+    /// Set if a mirror has created the topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror: Option<crate::mirrors::TopicMirror>,
 }

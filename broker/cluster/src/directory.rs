@@ -1,6 +1,5 @@
 //! The running brokers that have a link. Each registers a [`Peer`] as `link/{broker}` under its lease.
 //!
-//! Brokers of release 0.1 have no link and are not listed here.
 
 use crate::ownership::Member;
 use crate::{Addresses, AdvertisedListeners, ListenerUrls, TlsUrls, UnknownListener};
@@ -88,12 +87,6 @@ impl Directory {
     pub async fn is_outdated(&self, id: &str) -> Result<bool, MetaError> {
         let key = self.keys.broker_link(id);
         Ok(self.store.get(&key).await?.map(|record| record.mod_revision) != self.peers.revision(&key))
-    }
-
-    /// Reads the record of a running broker from the metadata store. This also finds brokers without a link.
-    pub async fn live_broker(&self, id: &str) -> Result<Option<Member>, MetaError> {
-        let record = self.store.get(&self.keys.live_broker(id)).await?;
-        Ok(record.and_then(|record| Member::decode(&record.value).ok()))
     }
 
     /// The URLs of a broker's named listener.

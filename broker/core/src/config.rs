@@ -68,8 +68,7 @@ pub struct Config {
     /// Maximum delay in milliseconds before an acknowledgement without a receipt is stored, 1 to 60000. After
     /// a crash, messages that were acknowledged within this time may be redelivered.
     pub cursor_write_ms: u64,
-    /// Size at which a ledger is rolled over, 4 KiB to 1 TiB. Below cluster level 7, a topic's ledgers grow beyond
-    /// this limit and `ledger_entries` once it has about 2000, so that its metadata fits into one transaction.
+    /// Size at which a ledger is rolled over, 4 KiB to 1 TiB.
     pub ledger_size: ByteSize,
     /// Number of entries at which a ledger is rolled over, at least 1.
     pub ledger_entries: u64,

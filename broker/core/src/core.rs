@@ -11,10 +11,8 @@ use crate::groups::GroupSource;
 use crate::health::HealthCheck;
 use crate::inventory::Inventory;
 use crate::level::LevelWatch;
-use crate::maintenance;
 use crate::membership::Members;
 use crate::mirrors::MirrorControl;
-use crate::object_class;
 use crate::policies::PolicyResolver;
 use crate::quota::{Arrival, Quotas};
 use crate::size_limits::SizeLimits;
@@ -24,6 +22,7 @@ use crate::topic::context::TopicContext;
 use crate::topics::Topics;
 use crate::transaction_router::TransactionRouter;
 use crate::usage::UsageTracker;
+use crate::{maintenance, object_class};
 use futures::future::BoxFuture;
 use geminga_bookie_client::ledgers::StoreFailure;
 use geminga_bookie_client::registry::Registry;
@@ -33,7 +32,7 @@ use geminga_broker_catalog::{Changes, Defaults, NamespaceError, Namespaces, Topi
 use geminga_broker_cluster::ownership::{self, Ownership};
 use geminga_broker_cluster::placement::Assigner;
 use geminga_broker_cluster::{Addresses, Assignment, Directory};
-use geminga_broker_rpc::{Opaque, Rpc};
+use geminga_broker_rpc::{Opaque, Rpc, encode_answer};
 use geminga_broker_schema::SchemaRegistry;
 use geminga_common::clock::Clock;
 use geminga_common::error::Code;
@@ -104,13 +103,13 @@ impl Core {
 
     fn serve_peers(&self) {
         TransactionRouter::install(&self.topics, &self.rpc);
-        self.rpc.serve_calls(&self.balancing, |balancing, request, call| async move {
-            Some(balancing.handle(request, call.format).await)
+        self.rpc.serve_calls(&self.balancing, |balancing, request, _| async move {
+            Some(balancing.handle(request).await)
         });
         self.rpc.serve_calls(&self.topics, |topics, Opaque, call| async move {
             let request = Some(call.body).filter(|it| it.starts_with(crate::table::LINK_PREFIX))?;
             let answer = topics.context.tables.handle_forwarded(request).await;
-            Some(call.format.encode(&(), &answer.unwrap_or_default()))
+            Some(encode_answer(&(), &answer.unwrap_or_default()))
         });
     }
 
@@ -118,7 +117,7 @@ impl Core {
         let namespaces = start_catalog(&config, &deps, &plugins).await?;
         let (storage, peers, rpc) = connect(&config, &deps).await?;
         let (ownership, lost) = Ownership::start(ownership_deps(&deps, &storage), &deps.tasks);
-        let _read_again_later = storage.level.refresh(Level::TOPIC_STATE).await;
+        let _read_again_later = storage.level.refresh(Level::SUPPORTED).await;
         let tenant_pool = TenantPool::new(deps.catch_up.clone());
         let context = Arc::new(TopicContext {
             level: storage.level.clone(),
@@ -369,13 +368,8 @@ impl Core {
     /// Checks that this broker can store ledgers of the storage class `object`.
     ///
     /// # Errors
-    /// The cluster level is too low, or the object store is not configured, is unreachable or ignores `If-None-Match`.
+    /// The object store is not configured, is unreachable or ignores `If-None-Match`.
     pub async fn check_object_class(&self) -> Result<(), StoreFailure> {
-        let level = self.require_level(Level::EXTENDED_STATE, "the storage class `object`").await;
-        level.map_err(|error| match error {
-            TopicError::Metadata(code, reason) => StoreFailure { code, reason },
-            other => StoreFailure { code: Code::PRECONDITION_FAILED, reason: other.to_string() },
-        })?;
         self.topics.storage.ledgers.probe().await
     }
 
@@ -421,7 +415,7 @@ async fn connect(config: &Config, deps: &Deps) -> Result<(Arc<Storage>, Director
     let keys = Arc::new(Keys::new(&config.cluster));
     let level = Arc::new(LevelWatch::new(deps.metadata.clone(), keys.clone()));
     let peers = Directory::start(&deps.metadata, keys.clone(), &deps.tasks).await?;
-    let rpc = Rpc::new(deps.boot, Box::new(Members(peers.clone(), level.clone())), deps.tasks.clone());
+    let rpc = Rpc::new(deps.boot, Box::new(Members(peers.clone())), deps.tasks.clone());
     let ledgers = object_class::start(config, deps, &keys, &peers, &rpc).await?;
     Ok((Arc::new(Storage::new(config, deps, keys, level, ledgers)), peers, rpc))
 }

@@ -1,7 +1,7 @@
 //! Identifies the broker that keeps state in memory, for [`geminga_broker_rpc::Key::Home`].
 //!
-//! Another broker starts that state again when its home leaves the cluster, so the old copy must not return. From
-//! cluster level 7 on, a home is therefore one registration of a broker. Below it, and without a cluster, it is a process.
+//! Another broker starts that state again when its home leaves the cluster, so the old copy must not return.
+//! A home is therefore one registration of a broker. Without a cluster it is a process.
 
 use crate::core::Core;
 use geminga_common::metadata::cluster_level::Level;
@@ -19,7 +19,7 @@ impl Home<'_> {
     /// The home of new state.
     #[must_use]
     pub fn id(self) -> u64 {
-        self.registration().filter(|_| self.0.has_level(Level::EXTENDED_STATE)).unwrap_or(self.0.process())
+        self.registration().unwrap_or(self.0.process())
     }
 
     /// Whether this broker is the home `id`.

@@ -20,11 +20,6 @@ impl LevelWatch {
         Self { metadata, keys, known: AtomicU32::new(0) }
     }
 
-    /// Whether the level was [`Level::TOPIC_STATE`] or above when it was last read.
-    pub(crate) fn allows_topic_state(&self) -> bool {
-        self.allows(Level::TOPIC_STATE)
-    }
-
     /// Whether the level was at least `needed` when it was last read.
     pub(crate) fn allows(&self, needed: Level) -> bool {
         self.known.load(Relaxed) >= needed.0

@@ -1,4 +1,4 @@
-//! Tells the RPC layer which brokers run, and which formats they understand.
+//! Tells the RPC layer which brokers run.
 
 use crate::level::LevelWatch;
 use futures::future::BoxFuture;
@@ -7,7 +7,7 @@ use geminga_broker_rpc::Membership;
 use geminga_common::metadata::cluster_level::Level;
 use std::sync::Arc;
 
-pub(crate) struct Members(pub(crate) Directory, pub(crate) Arc<LevelWatch>);
+pub(crate) struct Members(pub(crate) Directory);
 
 impl Members {
     fn until_none<'a>(&'a self, matches: impl Fn(&Peer) -> bool + Send + Sync + 'a) -> BoxFuture<'a, ()> {
@@ -28,9 +28,5 @@ impl Membership for Members {
 
     fn vacated<'a>(&'a self, address: &'a str) -> BoxFuture<'a, ()> {
         self.until_none(move |peer| peer.link == address)
-    }
-
-    fn has_legacy_brokers(&self) -> bool {
-        !self.1.allows(Level::EXTENDED_STATE)
     }
 }

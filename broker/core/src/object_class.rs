@@ -7,7 +7,7 @@ use crate::wal_calls::{Drain, NO_LOG, ask_is_slow};
 use futures::future::BoxFuture;
 use geminga_bookie_client::registry::rollback_detection;
 use geminga_broker_cluster::{Directory, Peer};
-use geminga_broker_rpc::Rpc;
+use geminga_broker_rpc::{Rpc, encode_answer};
 use geminga_broker_wal::{self as wal, Host, Peers, Router};
 use geminga_common::ids::{LedgerId, WalId};
 use geminga_common::metadata::MetaError;
@@ -87,10 +87,10 @@ pub(crate) async fn start(
         rolled_back: rollback_detection::accepted(&*deps.metadata, keys).await?,
         config: settings,
     }));
-    rpc.serve_calls(&router, |router, Drain { wal, ledgers }, call| async move {
+    rpc.serve_calls(&router, |router, Drain { wal, ledgers }, _| async move {
         let ledgers: Vec<_> = ledgers.into_iter().map(LedgerId).collect();
         let answer = if wal == NO_LOG { router.is_slow() } else { router.drain(WalId(wal), &ledgers).await };
-        Some(call.format.encode(&answer, &[]))
+        Some(encode_answer(&answer, &[]))
     });
     Ok(router)
 }

@@ -10,7 +10,7 @@ use crate::quota::peers::{QuotaPeers, Request};
 use crate::topics::Topics;
 use crate::usage::UsageTracker;
 use bytes::Bytes;
-use geminga_broker_rpc::Format;
+use geminga_broker_rpc::encode_answer;
 use geminga_common::names::TenantName;
 use geminga_common::tasks::OnFailure;
 use std::collections::HashMap;
@@ -47,8 +47,7 @@ impl QuotaExchange {
             let work = futures::future::join(running.borrow_tokens(brokers), running.follow_storage());
             stop.run_until_cancelled(work).await;
         });
-        core.rpc()
-            .serve_calls(&exchange, |it, request, call| std::future::ready(it.answer(request, call.format)));
+        core.rpc().serve_calls(&exchange, |it, request, _| std::future::ready(it.answer(request)));
     }
 
     fn quotas(&self) -> &Quotas {
@@ -56,7 +55,7 @@ impl QuotaExchange {
     }
 
     /// Answers another broker. Returns `None` if the request is malformed.
-    fn answer(&self, request: Request, format: Format) -> Option<Bytes> {
+    fn answer(&self, request: Request) -> Option<Bytes> {
         let now = self.topics.context.clock.mono();
         Some(match request {
             Request::Borrow(wanted) => {
@@ -64,13 +63,12 @@ impl QuotaExchange {
                 for ((id, tokens), loan) in wanted.iter().zip(&mut loans) {
                     self.quotas().visit_limiter(id, |limiter| *loan = limiter.lend(*tokens, now));
                 }
-                format.encode(&loans, &[])
+                encode_answer(&loans, &[])
             }
             Request::Connections(tenant) => {
-                format.encode(&self.quotas().connections_of(&TenantName::parse(&tenant).ok()?), &[])
+                encode_answer(&self.quotas().connections_of(&TenantName::parse(&tenant).ok()?), &[])
             }
-            // Only brokers of release 0.2 need this. Later ones watch the reports.
-            Request::UsageChanged => format.encode(&(), &[]),
+            Request::UsageChanged => encode_answer(&(), &[]),
         })
     }
 
@@ -114,7 +112,6 @@ impl QuotaExchange {
                 tracing::debug!(%error, "cannot update the usage of tenants");
             }
             exchanged.extend(self.limited_tenants().map(|(tenant, stored, _)| (tenant, stored)));
-            self.peers.ask_all::<()>(&Request::UsageChanged).await;
         }
     }
 

@@ -8,9 +8,8 @@ use crate::deps::{Deps, Plugins};
 use crate::format::EntryFormats;
 use crate::testing::TestCore;
 use bytes::Bytes;
-use futures::FutureExt as _;
-use futures::TryFutureExt as _;
 use futures::future::{BoxFuture, pending};
+use futures::{FutureExt as _, TryFutureExt as _};
 use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::StaticPlacement;
@@ -21,14 +20,15 @@ use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::metadata::{
-    LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome, WatchEvent, WatchStream, cluster_level,
+    LeaseId, MetaError, MetaFuture, MetadataStore, Op, Record, Txn, TxnOutcome, WatchEvent, WatchStream,
+    cluster_level,
 };
-use geminga_common::metadata::{MetaFuture, Record};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -75,28 +75,22 @@ impl Network {
 }
 
 impl PeerLink for Network {
-    fn call<'a>(
-        &'a self,
-        service: Service,
-        address: &'a str,
-        request: Bytes,
-        _: Duration,
-    ) -> Transfer<'a, Bytes> {
+    fn call<'a>(&'a self, _: Service, address: &'a str, request: Bytes, _: Duration) -> Transfer<'a, Bytes> {
         Box::pin(async move {
-            let answer = self.core(address)?.rpc().answer(service, request).await;
+            let answer = self.core(address)?.rpc().answer(request).await;
             answer.ok_or_else(|| CallError::NoAnswer("closed".to_owned()))
         })
     }
 }
 
 impl StreamTransport for Network {
-    fn open<'a>(&'a self, service: Service, address: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
+    fn open<'a>(&'a self, _: Service, address: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
         Box::pin(async move {
             let core = self.core(address)?;
             let [(client, mut near), (mut far, server)] = [PIPE_BYTES; 2].map(tokio::io::duplex);
             let rpc = core.rpc().clone();
             let stop = core.tasks().token();
-            let serve = async move { rpc.accept(service, header, Box::new(server)).await };
+            let serve = async move { rpc.accept(header, Box::new(server)).await };
             let cut = stop.child_token();
             self.streams.lock().push(cut.clone());
             core.tasks().spawn("stream", OnFailure::Log, stop.run_until_cancelled_owned(serve).map(drop));

@@ -87,7 +87,6 @@ impl Storage {
     /// conditions in `guard`.
     pub(crate) fn ledger_deps(&self, owner_epoch: OwnerEpoch, guard: Vec<Compare>) -> ml::Deps {
         let lease = self.lease.clone();
-        let level = self.level.clone();
         ml::Deps {
             ledgers: self.ledgers.clone(),
             meta: self.gated.clone(),
@@ -103,7 +102,6 @@ impl Storage {
             tombstones_left: self.tombstones_left.clone(),
             side_writers: self.side_writers.clone(),
             may_change: Arc::new(move || lease.lease_status() == LeaseStatus::Held),
-            may_page: Arc::new(move || level.allows(Level::EXTENDED_STATE)),
             node_cache: self.node_cache.clone(),
         }
     }
@@ -118,7 +116,6 @@ impl Storage {
     }
 
     pub(crate) fn guarded_cursor_deps(&self, owner_epoch: OwnerEpoch, guard: Vec<Compare>) -> cursor::Deps {
-        let level = self.level.clone();
         cursor::Deps {
             ledgers: self.ledgers.clone(),
             metadata: self.gated.clone(),
@@ -130,7 +127,6 @@ impl Storage {
             owner_epoch,
             tombstones_left: self.tombstones_left.clone(),
             tombstone: ml::record::encode_tombstone,
-            may_split: Arc::new(move || level.allows(Level::EXTENDED_STATE)),
             config: cursor::Config {
                 ledger_bytes_max: self.cursor_ledger_bytes,
                 ..cursor::Config::default()

@@ -8,7 +8,7 @@ use crate::transaction::{Answer, BufferRequest, Request, Response, TransactionEr
 use futures::future::BoxFuture;
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_rpc::{Call, Kind, Rpc, Service, retry};
+use geminga_broker_rpc::{Call, Kind, Rpc, Service, encode_answer, retry};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
 use serde::{Deserialize, Serialize};
@@ -44,13 +44,13 @@ impl TransactionRouter {
     pub(crate) fn install(topics: &Arc<Topics>, rpc: &Arc<Rpc>) {
         let router = Self { topics: Arc::downgrade(topics), rpc: rpc.clone() };
         topics.context.transaction_transport.get_or_init(|| Box::new(router));
-        rpc.serve_calls(topics, |topics, Forwarded(topic, request), call| async move {
+        rpc.serve_calls(topics, |topics, Forwarded(topic, request), _| async move {
             let answer = match topics.bundles.namespaces.check_load(&topic) {
                 // The sender has passed this check, so this broker has not yet seen a new namespace or partition count.
                 Err(_) => Err(unavailable(TopicError::NotReady)),
                 Ok(_) => deliver(&topics, &topic, request).await.map_err(classify),
             };
-            Some(call.format.encode(&answer, &[]))
+            Some(encode_answer(&answer, &[]))
         });
     }
 
@@ -84,7 +84,6 @@ impl Transport for TransactionRouter {
 }
 
 async fn deliver(topics: &Arc<Topics>, name: &TopicName, request: Request) -> Result<Response, TopicError> {
-    topics.context.level.require(Level::TRANSACTIONS, "a transaction").await?;
     if matches!(request, Request::Bounds)
         && let Some(bounds) = idle_bounds(topics, name)
     {

@@ -76,7 +76,7 @@ pub(crate) enum Role {
     },
     Consume(Consume),
     Administer,
-    /// Reads by index for a subscription, or with `None` only finds indexes. Needs cluster level 7.
+    /// Reads by index for a subscription, or with `None` only finds indexes.
     Read(Option<SubscriptionName>),
 }
 
@@ -131,7 +131,7 @@ pub(crate) enum LeaseRequest {
     /// Ends leases that no client has seen, without counting an attempt.
     Return(Vec<Receipt>),
     Fetch(Receipt),
-    /// Acknowledges without waiting for a write. Needs cluster level 7.
+    /// Acknowledges without waiting for a write.
     AckAll(Vec<Receipt>),
 }
 

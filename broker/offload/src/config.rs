@@ -60,7 +60,7 @@ pub struct Config {
     /// More object stores, for some tenants. Each is a table with a permanent `name` (up to 24 lower-case letters,
     /// digits and hyphens), a list of `tenants`, and its own `url`, `endpoint`, `region`, `path_style`,
     /// `env_prefix` and `encryption_key`. A tenant that ends in `*` is a prefix; the longest match wins. All other
-    /// tenants use `url`. Objects stay in the store that they were written to. Needs `url` and cluster level 7.
+    /// tenants use `url`. Objects stay in the store that they were written to. Needs `url`.
     pub stores: Vec<NamedStore>,
     /// Block size before compression. A block is the smallest unit that is read. Default 512 KiB, 4 KiB to 16
     /// MiB. Smaller blocks make single-entry reads cheaper and the index larger (40 bytes per block).

@@ -65,7 +65,7 @@ struct StoredOffload {
     /// Bytes of the whole object.
     #[prost(uint64, tag = "13")]
     whole: u64,
-    /// Empty for the default store. Other stores need cluster level 7.
+    /// Empty for the default store.
     #[prost(string, tag = "14")]
     store: String,
 }

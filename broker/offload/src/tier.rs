@@ -322,7 +322,7 @@ impl Tier {
         Ok(LogStore { blobs, pool, meters })
     }
 
-    /// The store for a tenant's new objects. Any but the default one needs cluster level 7.
+    /// The store for a tenant's new objects.
     #[must_use]
     pub fn store_of(&self, tenant: &str) -> StoreName {
         if self.assigned.is_empty() {
@@ -467,8 +467,7 @@ impl Tier {
     }
 
     /// Plans the upload of a small object, or returns `None` if the tenant has no usable store. Record the
-    /// attempt in metadata before [`Self::put_small`], so that a crash cannot leak the object. Small objects
-    /// need cluster level 7.
+    /// attempt in metadata before [`Self::put_small`], so that a crash cannot leak the object.
     #[must_use]
     pub fn plan_small(&self, tenant: &str, owner_epoch: OwnerEpoch) -> Option<Attempt> {
         let id = self.offloader(tenant).new_attempt_id();

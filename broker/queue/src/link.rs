@@ -19,7 +19,7 @@ pub(crate) enum Call {
     Delete(DeleteIf),
     /// With the consumer's credit in bytes. The call's id becomes the consumer's.
     Consume(ConsumerOptions, i64),
-    /// Makes the queue read its settings again. It needs cluster level 7.
+    /// Makes the queue read its settings again.
     Reconfigure,
 }
 

@@ -8,7 +8,6 @@
 //! | `stream`, [`mailbox`], `remote` | the ends of a stream and their credit; a stream across connections |
 //! | `departure` | ends calls, streams and relays when their peer leaves the cluster |
 //! | `header`, `message`, `protobuf` | the contents of frames |
-//! | `legacy` | the formats of release 0.2 |
 //! | `transport` | the traits of the network and of the membership |
 //! | `client`, `pool`, `server`, `frame` | the link: TCP connections, with mutual TLS if the cluster has a CA |
 //! | `handshake`, `secret` | the proof that a peer belongs to the cluster |
@@ -20,7 +19,6 @@ mod frame;
 mod handshake;
 mod header;
 pub mod injected_bugs;
-mod legacy;
 pub mod mailbox;
 mod message;
 mod node;
@@ -41,7 +39,7 @@ pub use channel::Channel;
 pub use client::Link;
 pub use handshake::{Identity, LinkTls, Service};
 pub use header::{Caller, Kind};
-pub use message::{Format, Message, Prost, Wire, WithBody};
+pub use message::{Message, Prost, Wire, WithBody, decode_call, encode_answer};
 pub use node::{Call, Incoming, Opaque, Rpc};
 pub use requests::{Client, Requests, Room, Window};
 pub use retry::retry;

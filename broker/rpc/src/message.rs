@@ -7,7 +7,6 @@
 //! | 3, repeated | its payloads, unchanged |
 //! | 4 | instead of the others: a stream's credit, or its end |
 
-use crate::legacy::Layout;
 use crate::protobuf::{decode, encode, put_bytes};
 use bytes::{Buf as _, Bytes};
 use serde::de::DeserializeOwned;
@@ -52,49 +51,29 @@ impl<T> From<T> for WithBody<T> {
 /// A message that is defined with prost.
 pub struct Prost<T>(pub T);
 
-/// The encoding that a peer expects. The default is Protocol Buffers.
-#[derive(Clone, Copy, Default)]
-pub struct Format(pub(crate) Option<Layout>);
+/// Encodes the answer to a call.
+pub fn encode_answer(message: &impl Serialize, body: &[u8]) -> Bytes {
+    let mut out = Vec::new();
+    put_call(message, body, &mut out);
+    out.into()
+}
 
-impl Format {
-    /// Encodes the answer to a call.
-    pub fn encode(self, message: &impl Serialize, body: &[u8]) -> Bytes {
-        let mut out = Vec::new();
-        self.put(message, &mut out);
-        self.put_payload(body, &mut out);
-        out.into()
-    }
+pub(crate) fn put_call(message: &impl Serialize, body: &[u8], out: &mut Vec<u8>) {
+    encode(MESSAGE, message, out);
+    put_bytes(PAYLOAD, body, out);
+}
 
-    /// Decodes a call or its answer, and returns it with its body.
-    pub fn decode<T: DeserializeOwned>(self, mut frame: Bytes) -> Option<(T, Bytes)> {
-        Some((self.take(&mut frame)?, self.take_payload(&mut frame)?))
-    }
+/// Decodes a call or its answer, and returns it with its body.
+pub fn decode_call<T: DeserializeOwned>(mut frame: Bytes) -> Option<(T, Bytes)> {
+    Some((take_message(&mut frame)?, take_bytes(PAYLOAD, &mut frame)?))
+}
 
-    pub(crate) fn put(self, message: &impl Serialize, out: &mut Vec<u8>) {
-        let Some(layout) = self.0 else { return encode(MESSAGE, message, out) };
-        layout.put(message, out);
-    }
-
-    pub(crate) fn put_payload(self, payload: &[u8], out: &mut Vec<u8>) {
-        let Some(layout) = self.0 else { return put_bytes(PAYLOAD, payload, out) };
-        layout.put_payload(payload, out);
-    }
-
-    fn take<T: DeserializeOwned>(self, frame: &mut Bytes) -> Option<T> {
-        if let Some(layout) = self.0 {
-            return serde_json::from_slice(&layout.take_json(frame)?).ok();
-        }
-        let mut rest = &frame[..];
-        let message = decode(MESSAGE, &mut rest);
-        let used = frame.len() - rest.len();
-        frame.advance(used);
-        message
-    }
-
-    fn take_payload(self, frame: &mut Bytes) -> Option<Bytes> {
-        let Some(layout) = self.0 else { return take_bytes(PAYLOAD, frame) };
-        layout.take_payload(frame)
-    }
+fn take_message<T: DeserializeOwned>(frame: &mut Bytes) -> Option<T> {
+    let mut rest = &frame[..];
+    let message = decode(MESSAGE, &mut rest);
+    let used = frame.len() - rest.len();
+    frame.advance(used);
+    message
 }
 
 fn take_bytes(tag: u32, frame: &mut Bytes) -> Option<Bytes> {
@@ -108,25 +87,25 @@ fn take_bytes(tag: u32, frame: &mut Bytes) -> Option<Bytes> {
 /// A [`Message`] or a [`Prost`] message.
 pub trait Wire: Send + Sized + 'static {
     /// Appends the contents of the message's frame.
-    fn put(&mut self, format: Format, out: &mut Vec<u8>);
+    fn put(&mut self, out: &mut Vec<u8>);
 
     /// The payloads of the result are slices of `frame`.
-    fn parse(format: Format, frame: Bytes) -> Option<Self>;
+    fn parse(frame: Bytes) -> Option<Self>;
 
     /// See [`Message::payloads`].
     fn visit(&mut self, _visit: &mut dyn FnMut(&mut Bytes)) {}
 }
 
 impl<T: Message> Wire for T {
-    fn put(&mut self, format: Format, out: &mut Vec<u8>) {
-        format.put(self, out);
-        self.payloads(&mut |payload| format.put_payload(payload, out));
+    fn put(&mut self, out: &mut Vec<u8>) {
+        encode(MESSAGE, self, out);
+        self.payloads(&mut |payload| put_bytes(PAYLOAD, payload, out));
     }
 
-    fn parse(format: Format, mut frame: Bytes) -> Option<Self> {
-        let mut message = format.take::<T>(&mut frame)?;
+    fn parse(mut frame: Bytes) -> Option<Self> {
+        let mut message = take_message::<T>(&mut frame)?;
         let mut is_complete = true;
-        message.payloads(&mut |payload| match format.take_payload(&mut frame) {
+        message.payloads(&mut |payload| match take_bytes(PAYLOAD, &mut frame) {
             Some(bytes) => *payload = bytes,
             None => is_complete = false,
         });
@@ -139,14 +118,11 @@ impl<T: Message> Wire for T {
 }
 
 impl<T: prost::Message + Default + 'static> Wire for Prost<T> {
-    fn put(&mut self, format: Format, out: &mut Vec<u8>) {
-        match format.0 {
-            Some(_) => self.0.encode_raw(out),
-            None => prost::encoding::message::encode(MESSAGE, &self.0, out),
-        }
+    fn put(&mut self, out: &mut Vec<u8>) {
+        prost::encoding::message::encode(MESSAGE, &self.0, out);
     }
 
-    fn parse(format: Format, mut frame: Bytes) -> Option<Self> {
-        T::decode(if format.0.is_some() { frame } else { take_bytes(MESSAGE, &mut frame)? }).ok().map(Self)
+    fn parse(mut frame: Bytes) -> Option<Self> {
+        T::decode(take_bytes(MESSAGE, &mut frame)?).ok().map(Self)
     }
 }

@@ -3,8 +3,7 @@
 use crate::departure::{GRACE, Relayed, departure, until};
 use crate::handshake::Service;
 use crate::header::{Caller, Header, Kind};
-use crate::legacy::{self, Layout};
-use crate::message::{Format, HEADER};
+use crate::message::{HEADER, decode_call, put_call};
 use crate::protobuf::{decode, encode};
 use crate::remote::{self, Outbox, Remote};
 use crate::stream::{Opening, Sender, Stream};
@@ -56,45 +55,33 @@ pub struct Incoming {
     pub caller: Option<Caller>,
     /// The payload.
     pub body: Bytes,
-    /// Encodes the answer.
-    pub format: Format,
 }
 
 /// A call, or the first frame of a connection.
 struct Arrival {
     header: Header,
     rest: Bytes,
-    is_legacy: bool,
 }
 
 impl Arrival {
-    fn parse(service: Service, frame: Bytes) -> Option<Self> {
-        Some(match legacy::parse_opening(service, &frame) {
-            Some((header, rest)) => Self { header, rest, is_legacy: true },
-            None => Self { header: decode(HEADER, &mut &frame[..])?, rest: frame, is_legacy: false },
-        })
+    fn parse(frame: Bytes) -> Option<Self> {
+        Some(Self { header: decode(HEADER, &mut &frame[..])?, rest: frame })
     }
 
     fn message<T: DeserializeOwned>(&self) -> Option<(T, Bytes)> {
-        Format(self.is_legacy.then_some(Layout::Line)).decode(self.rest.clone())
+        decode_call(self.rest.clone())
     }
-}
-
-/// The formats to the owner, and from it.
-fn formats(kind: Kind, is_legacy: bool) -> [Format; 2] {
-    Layout::of(kind).map(|layout| Format(is_legacy.then_some(layout)))
 }
 
 pub(crate) fn opening(header: &Header, message: &impl Serialize, body: &[u8]) -> Bytes {
     let mut out = Vec::new();
     encode(HEADER, header, &mut out);
-    Format::default().put(message, &mut out);
-    Format::default().put_payload(body, &mut out);
+    put_call(message, body, &mut out);
     out.into()
 }
 
 fn unregistered() -> CallError {
-    CallError::NotSent("the broker has stopped, or must be upgraded".to_owned())
+    CallError::NotSent("the broker has stopped".to_owned())
 }
 
 /// Returns `None` if its input is malformed or its target has been dropped.
@@ -154,11 +141,7 @@ impl Rpc {
         let target = Arc::downgrade(target);
         let handler = move |it: Arrival| {
             let (request, body) = it.message()?;
-            let [_, format] = formats(Q::KIND, it.is_legacy);
-            Some(
-                answer(target.upgrade()?, request, Incoming { caller: it.header.caller, body, format })
-                    .boxed(),
-            )
+            Some(answer(target.upgrade()?, request, Incoming { caller: it.header.caller, body }).boxed())
         };
         self.handlers.write().insert(Q::KIND, Handler::Call(Arc::new(handler)));
     }
@@ -180,10 +163,9 @@ impl Rpc {
         let local = Arc::new(attach.clone());
         let accept = move |it: Arrival| {
             let (open, _) = it.message()?;
-            let [incoming, outgoing] = formats(O::KIND, it.is_legacy);
-            let (outbox, notices) = Outbox::new(outgoing);
+            let (outbox, notices) = Outbox::new();
             let commands = attach((it.header.caller, open, notices))?;
-            Some(commands.map(move |to| Remote::new(outbox, incoming, O::KEEPS_PAYLOADS, to)).boxed())
+            Some(commands.map(move |to| Remote::new(outbox, O::KEEPS_PAYLOADS, to)).boxed())
         };
         self.handlers.write().insert(O::KIND, Handler::Stream(Arc::new(accept), local));
     }
@@ -219,17 +201,16 @@ impl Rpc {
     }
 
     /// Answers a call from the link. `None` if it is malformed or has no handler.
-    pub async fn answer(&self, service: Service, request: Bytes) -> Option<Bytes> {
-        let arrival = Arrival::parse(service, request)?;
+    pub async fn answer(&self, request: Bytes) -> Option<Bytes> {
+        let arrival = Arrival::parse(request)?;
         let Handler::Call(answer) = self.handler(arrival.header.kind)? else { return None };
         answer(arrival)?.await
     }
 
     /// Serves a connection from the link. If it opens a stream, this runs until that stream ends.
-    pub async fn accept(&self, service: Service, first: Bytes, mut stream: PeerStream) -> Option<()> {
-        let mut arrival = Arrival::parse(service, first)?;
+    pub async fn accept(&self, first: Bytes, stream: PeerStream) -> Option<()> {
+        let arrival = Arrival::parse(first)?;
         let Header { kind, stream: id, resumes, .. } = &arrival.header;
-        let is_legacy = arrival.is_legacy;
         let kind = *kind;
         let id = *id;
         if *resumes {
@@ -238,9 +219,6 @@ impl Rpc {
             return known.send(stream).await.ok();
         }
         let (connections, later) = mpsc::channel(1);
-        if is_legacy {
-            arrival.rest = legacy::accept(kind, arrival.rest, &mut stream).await?;
-        }
         let remote = match self.handler(kind)? {
             Handler::Stream(accept, _) => accept(arrival)?.await,
             Handler::Bytes(serve) => {
@@ -248,7 +226,7 @@ impl Rpc {
             }
             Handler::Call(_) => return None,
         };
-        self.accepted.lock().extend((!is_legacy).then_some((id, connections)));
+        self.accepted.lock().insert(id, connections);
         until(self.departure(id.0), Box::pin(remote.run_owner(stream, &*self.members, id.0, later))).await;
         self.accepted.lock().remove(&id).map(drop)
     }
@@ -299,18 +277,13 @@ impl Rpc {
         timeout: Duration,
     ) -> Result<(A, Bytes), CallError> {
         let header = Header::new(Q::KIND, caller);
-        let is_legacy = self.members.has_legacy_brokers();
-        let frame = if is_legacy {
-            legacy::opening(&header, request, body).1
-        } else {
-            opening(&header, request, body)
-        };
+        let frame = opening(&header, request, body);
         let link = self.link.get().ok_or_else(unregistered)?;
         let call = link.call(request.service(), address, frame, timeout);
         let answer =
             if request.is_for_any_broker() { call } else { self.while_registered(address, call) }.await?;
         let malformed = || CallError::NoAnswer("the response is malformed".to_owned());
-        formats(Q::KIND, is_legacy)[1].decode(answer).ok_or_else(malformed)
+        decode_call(answer).ok_or_else(malformed)
     }
 
     /// Sends an [`Opaque`] request once.
@@ -323,12 +296,8 @@ impl Rpc {
         address: &str,
         header: &Header,
         open: &impl Serialize,
-        is_legacy: bool,
     ) -> Result<PeerStream, CallError> {
         let transport = self.transport.get().ok_or_else(unregistered)?;
-        if is_legacy {
-            return legacy::open(&**transport, address, header, serde_json::json!(open)).await;
-        }
         let connect = transport.open(Service::Protocol, address, opening(header, open, &[]));
         self.while_registered(address, connect).await
     }
@@ -337,7 +306,7 @@ impl Rpc {
     pub async fn relay(&self, kind: Kind, broker: &str) -> Result<PeerStream, CallError> {
         let (address, process) = self.members.find(broker).ok_or_else(unregistered)?;
         let header = Header { stream: (self.process, 0), ..Header::new(kind, None) };
-        let stream = self.dial(&address, &header, &(), self.members.has_legacy_brokers()).await?;
+        let stream = self.dial(&address, &header, &()).await?;
         Ok(Relayed::wrap(stream, self.departure(process)))
     }
 
@@ -357,14 +326,12 @@ impl Rpc {
         };
         let (address, process) = self.members.find(&broker).ok_or_else(unregistered)?;
         let this = self.clone();
-        let is_legacy = self.members.has_legacy_brokers();
         let stream = (self.process, self.streams_opened.fetch_add(1, Relaxed) + 1);
         let header = Header { stream, ..Header::new(O::KIND, caller) };
-        let first = self.dial(&address, &header, &open, is_legacy).await?;
-        let [outgoing, incoming] = formats(O::KIND, is_legacy);
-        let (outbox, commands) = Outbox::new(outgoing);
+        let first = self.dial(&address, &header, &open).await?;
+        let (outbox, commands) = Outbox::new();
         this.keep_connected(
-            Remote::new(outbox, incoming, O::KEEPS_PAYLOADS, notices),
+            Remote::new(outbox, O::KEEPS_PAYLOADS, notices),
             first,
             header,
             (address, process),
@@ -382,7 +349,7 @@ impl Rpc {
         let tasks = self.tasks.clone();
         let header = Header { resumes: true, ..header };
         let run = async move {
-            let reconnect = || self.dial(&peer.0, &header, &(), false).boxed();
+            let reconnect = || self.dial(&peer.0, &header, &()).boxed();
             let carry = Box::pin(remote.run_caller(first, &*self.members, peer.1, reconnect));
             until(self.departure(peer.1), carry).await;
         };

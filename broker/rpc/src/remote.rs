@@ -5,7 +5,7 @@
 
 use crate::frame;
 use crate::injected_bugs::{InjectedBug, active};
-use crate::message::{Format, SIGNAL, Wire};
+use crate::message::{SIGNAL, Wire};
 use crate::protobuf::{decode, encode};
 use crate::retry::retry;
 use crate::stream::{Flow, Sender};
@@ -42,7 +42,7 @@ enum Signal {
 impl Signal {
     fn frame(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        put_frame(Format::default(), &mut out, |out| encode(SIGNAL, self, out));
+        put_frame(&mut out, |out| encode(SIGNAL, self, out));
         out
     }
 
@@ -58,26 +58,21 @@ pub(crate) async fn refuse(mut stream: PeerStream) {
     let _peer_may_have_left = Signal::End.exchange(&mut stream).await;
 }
 
-pub(crate) fn put_frame(format: Format, out: &mut Vec<u8>, contents: impl FnOnce(&mut Vec<u8>)) {
+fn put_frame(out: &mut Vec<u8>, contents: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.put_u32(0);
     contents(out);
     let length = (out.len() - start - 4) as u32;
     (&mut out[start..]).put_u32(length);
-    format.0.inspect(|layout| layout.reframe(start, out));
 }
 
-pub(crate) fn take_frame(format: Format, input: &mut BytesMut) -> Option<Bytes> {
-    let (start, end) = match format.0 {
-        Some(layout) => layout.bounds(input)?,
-        None => (4, 4 + u32::from_be_bytes(*input.first_chunk()?) as usize),
-    };
-    (end <= input.len()).then(|| input.split_to(end).freeze().slice(start..))
+fn take_frame(input: &mut BytesMut) -> Option<Bytes> {
+    let end = 4 + u32::from_be_bytes(*input.first_chunk()?) as usize;
+    (end <= input.len()).then(|| input.split_to(end).freeze().slice(4..))
 }
 
 /// The frames that no connection has taken yet.
 pub(crate) struct Outbox {
-    format: Format,
     /// With whether they are the last.
     frames: Mutex<(Vec<u8>, bool)>,
     has_work: Notify,
@@ -85,9 +80,9 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    pub(crate) fn new<T: Wire>(format: Format) -> (Arc<Self>, Sender<T>) {
+    pub(crate) fn new<T: Wire>() -> (Arc<Self>, Sender<T>) {
         let flow = Flow::new(CREDIT_BYTES.0);
-        let outbox = Arc::new(Self { format, frames: Mutex::default(), has_work: Notify::new(), flow });
+        let outbox = Arc::new(Self { frames: Mutex::default(), has_work: Notify::new(), flow });
         (outbox.clone(), Sender::metered(outbox.flow.clone(), move |message| outbox.push(message)))
     }
 
@@ -96,9 +91,8 @@ impl Outbox {
         let start = out.len();
         *is_ended = message.is_none();
         match message {
-            Some(mut message) => put_frame(self.format, out, |out| message.put(self.format, out)),
-            None if self.format.0.is_none() => out.extend(Signal::End.frame()),
-            None => {}
+            Some(mut message) => put_frame(out, |out| message.put(out)),
+            None => out.extend(Signal::End.frame()),
         }
         self.flow.charge(out.len() - start);
         if start == 0 {
@@ -120,7 +114,6 @@ struct Progress {
 /// One end of a stream between brokers. Dropping it ends both directions.
 pub(crate) struct Remote {
     outbox: Arc<Outbox>,
-    format: Format,
     /// Passes on a frame or the end. Returns `false` for a malformed frame.
     deliver: Box<dyn Fn(Option<Bytes>) -> bool + Send + Sync>,
     receiver: Arc<Flow>,
@@ -128,10 +121,10 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    pub(crate) fn new<T: Wire>(outbox: Arc<Outbox>, format: Format, copies: bool, to: Sender<T>) -> Self {
+    pub(crate) fn new<T: Wire>(outbox: Arc<Outbox>, copies: bool, to: Sender<T>) -> Self {
         let receiver = to.flow();
         let deliver = move |frame: Option<Bytes>| {
-            let Some(mut message) = frame.and_then(|frame| T::parse(format, frame)) else {
+            let Some(mut message) = frame.and_then(|frame| T::parse(frame)) else {
                 to.close();
                 return false;
             };
@@ -141,7 +134,7 @@ impl Remote {
             to.send(message);
             true
         };
-        Self { outbox, format, deliver: Box::new(deliver), receiver, progress: Mutex::default() }
+        Self { outbox, deliver: Box::new(deliver), receiver, progress: Mutex::default() }
     }
 
     /// Runs the end that has opened the stream.
@@ -183,11 +176,9 @@ impl Remote {
 
     /// Agrees with the peer on where to continue. `None` if it does not know the stream.
     async fn greet(&self, mut stream: PeerStream) -> Result<Option<PeerStream>, CallError> {
-        if self.format.0.is_none() {
-            let own = self.credit(true);
-            let Some(Signal::Credit(total)) = own.exchange(&mut stream).await? else { return Ok(None) };
-            self.confirm(&mut self.progress.lock(), total)?;
-        }
+        let own = self.credit(true);
+        let Some(Signal::Credit(total)) = own.exchange(&mut stream).await? else { return Ok(None) };
+        self.confirm(&mut self.progress.lock(), total)?;
         Ok(Some(stream))
     }
 
@@ -218,14 +209,13 @@ impl Remote {
         tokio::select! {
             biased;
             result = futures::future::try_join(write, self.read(reader)) => {
-                result.is_err_and(|error| error.kind() != ErrorKind::Unsupported) && self.format.0.is_none()
+                result.is_err_and(|error| error.kind() != ErrorKind::Unsupported)
             }
             () = async { self.outbox.flow.closed.cancelled().await; sleep(RESUME_TIMEOUT).await } => false,
         }
     }
 
     async fn write(&self, mut writer: WriteHalf<PeerStream>) -> io::Result<()> {
-        let legacy = self.format.0;
         let repeated = self.progress.lock().unconfirmed.clone();
         for frames in repeated.into_iter().filter(|_| !active(InjectedBug::FramesNotRepeated)) {
             writer.write_all(&frames).await?;
@@ -237,8 +227,6 @@ impl Remote {
             drop(frames);
             if is_last {
                 return writer.shutdown().await;
-            } else if let Some(layout) = legacy.filter(|_| is_quiet) {
-                writer.write_all(layout.keepalive().0).await?;
             } else if is_quiet || owes_credit {
                 let outbox = self.outbox.clone();
                 let has_room = self.receiver.has_credit_or(|| Box::new(move || outbox.has_work.notify_one()));
@@ -256,27 +244,18 @@ impl Remote {
         let frames = Bytes::from(std::mem::take(&mut queued.0));
         let is_ended = queued.1;
         drop(queued);
-        if self.format.0.is_some() {
-            self.outbox.flow.release(frames.len());
-            return (frames, is_ended, false);
-        }
         progress.unconfirmed.extend((!frames.is_empty()).then(|| frames.clone()));
         (frames, is_ended && progress.has_peer_ended, progress.received >= progress.credited + CREDIT_BYTES.1)
     }
 
     async fn read(&self, mut reader: ReadHalf<PeerStream>) -> io::Result<()> {
-        let legacy = self.format.0;
         let mut input = BytesMut::new();
-        let silence_max = legacy.map_or(SILENCE_MAX, |layout| layout.keepalive().1);
         loop {
             if input.capacity() - input.len() < READ_BYTES / 16 {
                 input.reserve(READ_BYTES);
             }
-            if legacy.is_some() {
-                self.receiver.ready().await;
-            }
-            if timeout(silence_max, tokio::task::unconstrained(reader.read_buf(&mut input))).await?? == 0 {
-                let is_complete = legacy.is_some() || self.progress.lock().has_peer_ended;
+            if timeout(SILENCE_MAX, tokio::task::unconstrained(reader.read_buf(&mut input))).await?? == 0 {
+                let is_complete = self.progress.lock().has_peer_ended;
                 return is_complete.then(|| _ = (self.deliver)(None)).ok_or(ErrorKind::UnexpectedEof.into());
             }
             self.receive(&mut input)?;
@@ -286,11 +265,10 @@ impl Remote {
 
     fn receive(&self, input: &mut BytesMut) -> io::Result<()> {
         let mut progress = self.progress.lock();
-        let has_signals = self.format.0.is_none();
         let before = progress.received;
-        while let Some(frame) = take_frame(self.format, input) {
-            let size = if has_signals { 4 + frame.len() as u64 } else { 0 };
-            match has_signals.then(|| decode(SIGNAL, &mut &frame[..])).flatten() {
+        while let Some(frame) = take_frame(input) {
+            let size = 4 + frame.len() as u64;
+            match decode(SIGNAL, &mut &frame[..]) {
                 Some(Signal::Credit(total)) => {
                     self.confirm(&mut progress, total)?;
                     continue;

@@ -68,7 +68,4 @@ pub trait Membership: Send + Sync + 'static {
     fn vacated<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, ()> {
         Box::pin(std::future::pending())
     }
-
-    /// Whether the cluster level still admits brokers of release 0.2.
-    fn has_legacy_brokers(&self) -> bool;
 }

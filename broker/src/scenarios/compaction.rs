@@ -169,23 +169,13 @@ async fn summary_bytes(bench: &Workbench) -> usize {
 }
 
 #[tokio::test]
-async fn the_spans_of_a_large_view_leave_the_topic_record_at_level_7() {
+async fn the_spans_of_a_large_view_stay_out_of_the_topic_record() {
     let cluster = geminga_broker_core::testing::TestCluster::new(1);
-    let metadata = cluster.metadata.clone();
-    let set_level = async |level: Level| {
-        let ops = vec![Op::put(Keys::new("standalone").cluster_level(), level.encode())];
-        metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
-    };
-    set_level(Level::QUEUES).await;
     let bench = Workbench::start_in(cluster, Config::default()).await;
     let kept = compact_many_ledgers(&bench).await;
-    assert!(summary_bytes(&bench).await > 80);
+    assert!(summary_bytes(&bench).await < 20);
     bench.publish(singles(&[("0", "later")])).await;
     let before = bench.read_view().await;
-    set_level(Level::EXTENDED_STATE).await;
-    bench.server.core.require_level(Level::EXTENDED_STATE, "this test").await.unwrap();
-    bench.crash().await;
-    eventually("the view is written again", async || summary_bytes(&bench).await < 20).await;
     for name in ["written", "loaded"] {
         let subscriber = bench.view_consumer(name, true).await;
         for position in &kept {

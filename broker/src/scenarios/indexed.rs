@@ -181,8 +181,6 @@ async fn no_reader_sees_an_expiry_that_a_crash_could_undo() {
 async fn the_duplicate_of_a_batch_that_fails_is_not_confirmed() {
     let server = Server::start().await;
     let name = super::topic();
-    let ops = vec![cluster_level::set_to_supported(&Keys::new("standalone"))];
-    server.metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
     let logs = Logs(&server.session);
     let loaded = server.admin.0.topic_or_auto_create(&name).await.unwrap();
     logs.appender(&name, Recorder::new()).await.unwrap();

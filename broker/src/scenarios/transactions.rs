@@ -192,10 +192,6 @@ async fn a_deleted_topic_does_not_block_a_commit_and_a_busy_coordinator_is_not_d
 #[tokio::test]
 async fn a_send_that_names_its_transaction_only_in_the_command_is_aborted_after_a_crash() {
     let server = Server::start().await;
-    let too_early = Transactions(&server.session).begin(0, 1000).await.unwrap_err();
-    assert!(too_early.to_string().contains("needs cluster level 4"), "{too_early}");
-    let raise = Op::put(Keys::new("standalone").cluster_level(), Level::TRANSACTIONS.encode());
-    server.metadata.txn(Txn { compares: Vec::new(), ops: vec![raise] }).await.unwrap();
     server.set_policies(|policies| policies.compaction_threshold = Some(1 << 30)).await;
     let id = begin(&server.session).await;
     let mut go = server.connect(GO).await;

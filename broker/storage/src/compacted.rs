@@ -79,13 +79,13 @@ impl ViewWriter {
         self.ledger.block(std::mem::take(&mut self.block).into()).await
     }
 
-    /// Completes the view. `may_abridge` needs cluster level 7, and bounds the size of the summary.
+    /// Completes the view. Its summary has a bounded size.
     ///
     /// # Errors
     /// The ledger cannot be written.
-    pub async fn finish(mut self, may_abridge: bool) -> Result<(FinishedSide, BlockIndex), SideError> {
+    pub async fn finish(mut self) -> Result<(FinishedSide, BlockIndex), SideError> {
         self.end_block().await?;
-        if may_abridge && self.summary.is_oversized() {
+        if self.summary.is_oversized() {
             abridge(&mut self.summary, &mut self.trailer);
         }
         let index = BlockIndex::decode(self.ledger.footer(), &self.trailer)?;

@@ -18,10 +18,9 @@ use parking_lot::Mutex;
 use redb::StorageBackend;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, io};
 
 /// Size of the header page, which redb overwrites in place.
 const HEADER_BYTES: u64 = 4096;

@@ -319,6 +319,8 @@ codes! {
         retry false, advice "If the source still runs, take a new backup, which \
         [replaces the damaged parts](../operations/backup.md#damage-and-rollbacks). Otherwise replace the file \
         that the message names with a good copy, or use another backup.";
+    6018 CLUSTER_LEVEL_TOO_LOW: "the cluster level is too low for this build", pulsar 0, http 500, grpc 9,
+        retry false, advice "Raise the level to 7. See [Upgrades](../operations/upgrades.md#upgrade-from-below-level-7).";
     7001 AUTHENTICATION: "authentication failed", pulsar 3, http 401, grpc 16,
         retry false, advice "The message says what is wrong with the credentials. See \
         [Security](../operations/security.md).";

@@ -44,29 +44,9 @@ pub struct Level(pub u32);
 impl Level {
     /// The highest level that this build can read.
     pub const SUPPORTED: Self = Self(8);
-    /// The level from which bundles may be split.
-    pub const BUNDLE_SPLIT: Self = Self(2);
-    /// The level from which topics may store compacted ledgers, delay indexes, deduplication state and
-    /// redelivery counts.
-    pub const TOPIC_STATE: Self = Self(3);
-    /// The level from which cursor logs may hold the state of transactions.
-    pub const TRANSACTIONS: Self = Self(4);
-    /// The level from which geo-replication may be configured.
-    pub const REPLICATION: Self = Self(4);
-    /// The level from which the index of a topic's batches, and state tables, may be stored.
-    pub const INDEXED_LOGS: Self = Self(5);
 
-    /// The level from which Kafka batches may be stored.
-    pub const KAFKA: Self = Self::INDEXED_LOGS;
-    /// The level from which the messages and state of MQTT and AMQP clients may be stored.
-    pub const QUEUES: Self = Self(6);
-    /// The level from which state rows may be split, topics may store their log start, ledger lists may be
-    /// paged, object stores may be named, ledgers may move off full bookies or be resumed, deletions write
-    /// tombstones, and bookies may write bulk files.
-    pub const EXTENDED_STATE: Self = Self(7);
-    /// The level from which users, revoked tokens, ACLs and client quotas may be stored. Older brokers would not
-    /// enforce them.
-    pub const ACCESS_CONTROL: Self = Self::EXTENDED_STATE;
+    /// The lowest level at which this build runs. It reads the data of lower levels, but cannot write their formats.
+    pub const MINIMUM: Self = Self(7);
     /// The level from which ACLs have records of their own, patterns have ASCII classes, secrets may be encrypted, and
     /// tenants have quotas for metadata.
     pub const TENANT_ISOLATION: Self = Self(8);
@@ -105,6 +85,13 @@ pub enum LevelError {
         supported = Level::SUPPORTED
     )]
     Unsupported(Level),
+    /// The cluster may have nodes that cannot read what this build writes.
+    #[error(
+        "the cluster is at level {0}, but this build needs level {minimum}. Either upgrade all nodes to release 0.3 and \
+         run its `geminga admin cluster-level --raise`, or stop all nodes and run that command with this build",
+        minimum = Level::MINIMUM
+    )]
+    TooLow(Level),
     /// The stored level is not a number.
     #[error("the cluster level in the metadata key {key} is not a number. Restore the key from a backup")]
     Unreadable {
@@ -120,6 +107,7 @@ impl Coded for LevelError {
     fn code(&self) -> Code {
         match self {
             Self::Unsupported(_) => Code::CLUSTER_LEVEL_UNSUPPORTED,
+            Self::TooLow(_) => Code::CLUSTER_LEVEL_TOO_LOW,
             Self::Unreadable { .. } => Code::RECORD_UNREADABLE,
             Self::Metadata(error) => error.code(),
         }
@@ -137,12 +125,32 @@ pub async fn read(store: &dyn MetadataStore, keys: &Keys) -> Result<Level, Level
 /// Checks that this build supports the cluster level. Writes nothing.
 ///
 /// # Errors
-/// [`LevelError::Unsupported`], and those of [`read`].
+/// [`LevelError::Unsupported`], [`LevelError::TooLow`], and those of [`read`].
 pub async fn check(store: &dyn MetadataStore, keys: &Keys) -> Result<(), LevelError> {
     match read(store, keys).await? {
         level if level > Level::SUPPORTED => Err(LevelError::Unsupported(level)),
+        // Metadata without any key is lost or the wrong one, which the caller's registration reports.
+        level if level < Level::MINIMUM && !is_empty(store, keys).await? => Err(LevelError::TooLow(level)),
         _ => Ok(()),
     }
+}
+
+async fn is_empty(store: &dyn MetadataStore, keys: &Keys) -> Result<bool, MetaError> {
+    Ok(store.list(keys.root(), None, 1).await?.is_empty())
+}
+
+/// Raises a standalone server to [`Level::MINIMUM`] if it is below that. The caller must have locked its data directory.
+///
+/// # Errors
+/// As [`read`].
+pub async fn raise_standalone(store: &dyn MetadataStore, keys: &Keys) -> Result<(), LevelError> {
+    let from = read(store, keys).await?;
+    if from < Level::MINIMUM {
+        let ops = vec![Op::put(keys.cluster_level(), Level::MINIMUM.encode())];
+        store.txn(Txn { compares: Vec::new(), ops }).await?;
+        tracing::info!(%from, to = %Level::MINIMUM, "raised the cluster level; releases before 0.3 cannot open this data");
+    }
+    Ok(())
 }
 
 /// Sets a cluster that has no keys at all to this build's level. A node calls it before its first write.
@@ -150,7 +158,7 @@ pub async fn check(store: &dyn MetadataStore, keys: &Keys) -> Result<(), LevelEr
 /// # Errors
 /// The store fails. The call may be repeated.
 pub async fn initialize(store: &dyn MetadataStore, keys: &Keys) -> Result<(), MetaError> {
-    if store.list(keys.root(), None, 1).await?.is_empty() {
+    if is_empty(store, keys).await? {
         // Write only if the cluster id is still absent too. An id without a level means that a bookie of
         // level 0 has created the cluster since the listing above.
         let compares = vec![Compare::Absent(keys.cluster_level()), Compare::Absent(keys.cluster_id())];
@@ -213,6 +221,18 @@ impl Survey {
     /// The nodes that do not support `target`.
     pub fn below(&self, target: Level) -> impl Iterator<Item = &NodeLevel> {
         self.nodes.iter().filter(move |node| node.level < target)
+    }
+
+    /// The next level to which this build raises the cluster.
+    #[must_use]
+    pub fn target(&self) -> Level {
+        if self.level < Level::MINIMUM { Level::MINIMUM } else { Level::SUPPORTED }
+    }
+
+    /// The nodes that prevent a raise to `target`. Stopped bookies do not block [`Level::MINIMUM`], because they cannot start
+    /// with this build to announce it.
+    pub fn blockers(&self, target: Level) -> impl Iterator<Item = &NodeLevel> {
+        self.below(target).filter(move |node| node.running || target > Level::MINIMUM)
     }
 }
 
@@ -280,13 +300,13 @@ pub enum Raise {
     Raised,
     /// The cluster was already at the target level or above.
     NotNeeded,
-    /// Some nodes do not support the target level; see [`Survey::below`].
+    /// Some nodes do not support the target level; see [`Survey::blockers`].
     Blocked,
     /// A node or the cluster level has changed since `survey` read them. Call `survey` again and retry.
     Outdated,
 }
 
-/// Raises the cluster level to `target` if every surveyed node supports it and the membership is unchanged.
+/// Raises the cluster level to `target` if no surveyed node blocks it and the membership is unchanged.
 ///
 /// The transaction detects every start of a node of level 1 or above. Nodes of level 0 do not call
 /// [`confirm`], so it detects their start only if they replace one of the first 126 surveyed nodes. Any other
@@ -303,7 +323,7 @@ pub async fn raise(
     if survey.level >= target {
         return Ok(Raise::NotNeeded);
     }
-    if survey.below(target).next().is_some() {
+    if survey.blockers(target).next().is_some() {
         return Ok(Raise::Blocked);
     }
     let compares = survey.unchanged.iter().take(TXN_OPS_MAX).cloned().collect();

@@ -4,8 +4,10 @@
 //! with a manual clock and with a real server. For a real server, time can be scaled down and leases may
 //! expire slightly late.
 
-use super::{Compare, LeaseId, MetaError, MetadataStore, Op, Record, Revision, TXN_OPS_MAX, Txn, TxnOutcome};
-use super::{WatchEvent, WatchStream, list_all};
+use super::{
+    Compare, LeaseId, MetaError, MetadataStore, Op, Record, Revision, TXN_OPS_MAX, Txn, TxnOutcome,
+    WatchEvent, WatchStream, list_all,
+};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,6 @@ from harness.presets import variables
 from harness.rest import Admin
 from harness.security import LOCALHOST, LOOPBACK, token, write_certificates, write_files
 from harness.server import TLS_PORTS
-from upgrade.releases import RELEASES
 
 from .load_balancer import LoadBalancer
 
@@ -115,30 +114,3 @@ def test_relay_with_tls_and_authentication(binary: str, etcd: str, tmp_path: Pat
                 local.kill(BROKERS[0])
                 traffic.round_trip()
             client.close()
-
-
-@pytest.mark.long
-def test_relay_to_a_broker_without_a_link(binary: str, etcd: str, tmp_path: Path) -> None:
-    old_binary = RELEASES[0].binary()
-    with Cluster(binary, tmp_path, etcd) as local:
-        local.start(brokers=0)
-        local.binary = old_binary
-        old = local.start_broker("broker-old")
-        Admin(old.http)("PUT", "persistent/public/default/t/partitions", PARTITIONS)
-        client = plain_client(old.url)
-        client.create_producer("t-partition-0").close()
-        client.close()
-        local.binary = binary
-        new = local.start_broker("broker-new", "--relay")
-        admin, balancer = Admin(new.http), LoadBalancer([new.url])
-        client = plain_client(balancer.url)
-        Traffic(client, "t").round_trip()
-        client.close()
-        admin("PUT", "persistent/public/default/t/subscription/all", "earliest")
-        admin("POST", "persistent/public/default/t/partitions", 2 * PARTITIONS)
-        stats = admin("GET", "persistent/public/default/t/partitioned-stats")
-        assert len({partition["ownerBroker"] for partition in stats["partitions"].values()}) == 2, stats
-        assert all("all" in partition["subscriptions"] for partition in stats["partitions"].values()), stats
-        assert stats["msgInCounter"] == 2 * PARTITIONS, stats
-        assert admin("GET", "persistent/public/default/t-partition-0/subscriptions") == ["all", "s"]
-        admin("DELETE", "persistent/public/default/t/partitions?force=true")

@@ -20,7 +20,7 @@ QUIET = pulsar.ConsoleLogger(pulsar.LoggerLevel.Error)
 
 
 @contextmanager
-def history_cluster(binary: str, root: Path, level: int | None = None, **offload: str) -> Iterator[Cluster]:
+def history_cluster(binary: str, root: Path, **offload: str) -> Iterator[Cluster]:
     """It has one broker and unlimited retention, and its etcd does not sync."""
     (root / "bucket").mkdir(parents=True)
     offload = {"deletion_lag_s": "0", "removal_grace_s": "0", "sweep_interval_s": "1"} | offload
@@ -29,9 +29,6 @@ def history_cluster(binary: str, root: Path, level: int | None = None, **offload
     with Cluster(binary, root, settings=settings, broker_ports=("pulsar", "http", "kafka")) as cluster:
         with patch.dict(os.environ, ETCD_UNSAFE_NO_FSYNC="true"):
             cluster.start_etcd()
-        if level is not None:
-            value = base64.b64encode(b"%d" % level).decode()
-            call(cluster.etcd_url, "POST", "/v3/kv/put", {"key": etcd_key(cluster, "level/cluster"), "value": value})
         for number in range(cluster.bookies):
             cluster.start_bookie(f"bookie-{number}")
         cluster.start_broker("broker-0")

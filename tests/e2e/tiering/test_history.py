@@ -199,18 +199,6 @@ def test_paged_ledgers_move_off_drained_bookies(binary, etcd, tmp_path):
         assert topic.read() == list(range(106))
 
 
-def test_an_unloaded_topic_is_converted_once_the_level_is_raised(binary, etcd, tmp_path):
-    with history_cluster(binary, tmp_path, level=6) as cluster:
-        topic = History(cluster.url, cluster.http)
-        topic.publish(70)
-        topic.rest("PUT", "/unload")
-        get_text(f"{topic.http}/metrics")
-        assert not stored(cluster, "ts")
-        offline(cluster, "cluster-level", "--raise")
-        wait_until(lambda: len(stored(cluster, "ts")) == 2, "there are pages")
-        assert topic.read() == list(range(70))
-
-
 @pytest.mark.slow(1)
 def test_kills_during_paging_and_trimming_lose_nothing_and_leave_nothing(binary, etcd, tmp_path, long, seed):
     rng = random.Random(seed)

@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use futures::future::{join, ready};
 use geminga_broker_cluster::placement::requests::Request as Control;
 use geminga_broker_core::Core;
-use geminga_broker_core::rpc::{CallError, Format, PeerLink, PeerStream, Service, StreamTransport, Transfer};
+use geminga_broker_core::rpc::{CallError, PeerLink, PeerStream, Service, StreamTransport, Transfer};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -75,10 +75,7 @@ impl PeerLink for Link {
         request: Bytes,
         timeout: Duration,
     ) -> Transfer<'a, Bytes> {
-        let step = match (service == Service::Control)
-            .then(|| Format::default().decode(request.clone()))
-            .flatten()
-        {
+        let step = match (service == Service::Control).then(|| decode_call(request.clone())).flatten() {
             Some((Control::Take { .. } | Control::Move { .. } | Control::Split { .. }, _)) => {
                 Some(Step::Control)
             }
@@ -89,7 +86,7 @@ impl PeerLink for Link {
         let no_answer = || CallError::NoAnswer("no answer".to_owned());
         let response = self.request(address, timeout, step).send(Box::pin(async move {
             let (process, core) = accepted.await?;
-            let answer = process.run("call", core.rpc().answer(service, request).boxed()).await;
+            let answer = process.run("call", core.rpc().answer(request).boxed()).await;
             answer.flatten().filter(|_| !process.is_dead()).ok_or_else(no_answer)
         }));
         response.map(move |it| it.ok_or_else(no_answer)?).boxed()
@@ -110,7 +107,7 @@ impl StreamTransport for Link {
                 let rpc = core.rpc().clone();
                 let near = split(near);
                 let far = split(far);
-                let serve = async move { rpc.accept(service, header, Box::new(server)).map(drop).await };
+                let serve = async move { rpc.accept(header, Box::new(server)).map(drop).await };
                 core.tasks().spawn("stream", OnFailure::Log, serve);
                 join(pump((from, peer.node), near.0, far.1), pump((peer.node, from), far.0, near.1)).await;
             };

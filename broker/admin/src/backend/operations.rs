@@ -165,15 +165,6 @@ impl Backend {
         self.request(topic, None, Request::Trim).await
     }
 
-    /// Fails unless the cluster level allows topics to store the state that `feature` needs.
-    pub async fn require_topic_state(&self, feature: &str) -> Result<(), ApiError> {
-        let refusal = |error: TopicError| match error {
-            TopicError::Precondition(text) => ApiError::Precondition(text),
-            other => ApiError::Unavailable(other.to_string()),
-        };
-        self.0.require_topic_state(feature).await.map_err(refusal)
-    }
-
     /// Starts a compaction. Fails with [`ApiError::Conflict`] if one is running.
     pub async fn compact_topic(&self, topic: &TopicName) -> Result<(), ApiError> {
         self.request(topic, None, Request::Compact).await

@@ -6,7 +6,7 @@ use crate::response::{HttpResponse, Retry, Verbatim};
 use axum::body::Body;
 use axum::http::{Request, Response, header};
 use bytes::Bytes;
-use geminga_broker_rpc::{self as rpc, Format, Kind, Service};
+use geminga_broker_rpc::{self as rpc, Kind, Service, encode_answer};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -49,7 +49,7 @@ impl RequestHead {
 }
 
 /// Returns `None` if the body cannot be read.
-pub(crate) async fn encode_response(response: HttpResponse, retry: Retry, format: Format) -> Option<Bytes> {
+pub(crate) async fn encode_response(response: HttpResponse, retry: Retry) -> Option<Bytes> {
     let (mut parts, body) = response.into_parts();
     let head = ResponseHead {
         status: parts.status.as_u16(),
@@ -62,7 +62,7 @@ pub(crate) async fn encode_response(response: HttpResponse, retry: Retry, format
         spellings: parts.extensions.remove().map(|HeaderSpellings(names)| names),
         verbatim: parts.extensions.get::<Verbatim>().is_some(),
     };
-    Some(format.encode(&head, &axum::body::to_bytes(body, usize::MAX).await.ok()?))
+    Some(encode_answer(&head, &axum::body::to_bytes(body, usize::MAX).await.ok()?))
 }
 
 pub(super) fn decode_response((head, body): (ResponseHead, Bytes)) -> Option<(Response<Bytes>, Retry)> {
@@ -83,6 +83,7 @@ pub(super) fn decode_response((head, body): (ResponseHead, Bytes)) -> Option<(Re
 mod tests {
     use super::*;
     use futures::executor::block_on;
+    use geminga_broker_rpc::decode_call;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
@@ -95,13 +96,13 @@ mod tests {
         ) {
             let response = Response::builder().status(202).header("x-key", key.clone()).extension(Verbatim);
             let response = response.extension(HeaderSpellings(vec!["X-KEY".into()])).body(body.clone().into());
-            let encoded = block_on(encode_response(response.unwrap(), Retry::Always, Format::default())).unwrap();
-            let (decoded, retry) = decode_response(Format::default().decode(encoded).unwrap()).unwrap();
+            let encoded = block_on(encode_response(response.unwrap(), Retry::Always)).unwrap();
+            let (decoded, retry) = decode_response(decode_call(encoded).unwrap()).unwrap();
             prop_assert_eq!((decoded.status().as_u16(), retry), (202, Retry::Always));
             prop_assert_eq!((decoded.headers()["x-key"].as_bytes(), &decoded.body()[..]), (&key[..], &body[..]));
             prop_assert!(decoded.extensions().get::<HeaderSpellings>().unwrap().0 == ["X-KEY"]);
             prop_assert!(decoded.extensions().get::<Verbatim>().is_some());
-            prop_assert!(Format::default().decode(body.into()).and_then(decode_response).is_none());
+            prop_assert!(decode_call(body.into()).and_then(decode_response).is_none());
         }
     }
 }

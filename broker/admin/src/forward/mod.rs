@@ -1,12 +1,6 @@
 //! Sends an admin request to the broker that owns its topic.
-//!
-//! | Module | Contents |
-//! |---|---|
-//! | `envelope` | requests and responses on the link between brokers |
-//! | `plain_http` | requests to brokers that have no link |
 
 pub(crate) mod envelope;
-mod plain_http;
 
 use crate::request::Request;
 use crate::response::{RestError, RestResult, Retry};
@@ -116,23 +110,18 @@ impl Forwarder {
         session: &Session,
         call: &Call,
     ) -> Result<(Response<Bytes>, Retry), CallError> {
-        if let Some(peer) = self.core.peers().get(&owner.id) {
-            let caller = Some(session.to_caller());
-            let head = envelope::RequestHead::of(call);
-            let rpc = self.core.rpc();
-            let answer = rpc.ask_with(&peer.link, caller, &head, &call.body, EXTENDED_MAX);
-            let response = slow_store::forwarded(rpc, &peer.link, ANSWER_TIMEOUT, answer).await?;
-            let malformed = || CallError::NoAnswer("its response is malformed".to_owned());
-            return envelope::decode_response(response).ok_or_else(malformed);
-        }
-        // A request on the HTTP port cannot carry the principal.
-        if self.core.access_changes().is_some() {
-            let reason = "it has stopped, or has no link and must be upgraded to work with authentication";
-            return Err(CallError::NotSent(reason.to_owned()));
-        }
-        let response = plain_http::send(&owner.http_url, call, ANSWER_TIMEOUT).await?;
-        let is_unavailable = response.status() == StatusCode::SERVICE_UNAVAILABLE;
-        Ok((response, if is_unavailable { Retry::IfIdempotent } else { Retry::Never }))
+        let peer = self
+            .core
+            .peers()
+            .get(&owner.id)
+            .ok_or_else(|| CallError::NotSent("it has stopped".to_owned()))?;
+        let caller = Some(session.to_caller());
+        let head = envelope::RequestHead::of(call);
+        let rpc = self.core.rpc();
+        let answer = rpc.ask_with(&peer.link, caller, &head, &call.body, EXTENDED_MAX);
+        let response = slow_store::forwarded(rpc, &peer.link, ANSWER_TIMEOUT, answer).await?;
+        let malformed = || CallError::NoAnswer("its response is malformed".to_owned());
+        envelope::decode_response(response).ok_or_else(malformed)
     }
 }
 

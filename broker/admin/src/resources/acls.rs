@@ -89,7 +89,6 @@ async fn add(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResul
     acls.iter()
         .try_for_each(|acl| acl.check_name().and(check_role_name(&acl.role)))
         .map_err(RestError::precondition)?;
-    super::require_level(rest, Level::ACCESS_CONTROL, "ACLs").await?;
     check_patterns(rest, namespace, &acls)
         .await?
         .map_err(|error| RestError::precondition(error.to_string()))?;

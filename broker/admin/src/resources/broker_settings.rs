@@ -56,7 +56,6 @@ async fn runtime(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Properties
 async fn set(rest: &Rest, req: &Request, _: &()) -> RestResult<EmptyOk> {
     let value = percent_decode(&req.param("value").replace('+', " "))
         .ok_or_else(|| RestError::bad_request("invalid percent-encoding in the path"))?;
-    rest.backend.require_topic_state("changing a dynamic setting").await?;
     rest.namespaces.settings().set(req.param("name"), Some(&value)).await?;
     Ok(EmptyOk)
 }

@@ -1,7 +1,6 @@
 //! Clusters: this one, and the others that topics can be replicated to.
 
 use super::policies::object;
-use super::replication::require_level;
 use crate::extract::Extract;
 use crate::request::{Request, typed};
 use crate::response::{EmptyOk, Json, NoContent, RestError, RestResult, names};
@@ -125,7 +124,6 @@ fn submitted(req: &Request) -> RestResult<RemoteCluster> {
 
 async fn create(rest: &Rest, req: &Request, OtherCluster(name): &OtherCluster) -> RestResult {
     let record = submitted(req)?;
-    require_level(rest).await?;
     let is_new =
         rest.namespaces.clusters().update(|all| all.insert(name.clone(), record.clone()).is_none()).await?;
     is_new.then_some(NoContent).ok_or_else(|| RestError::conflict("Cluster already exists"))

@@ -43,23 +43,7 @@ async fn status(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<
     Ok(Json(CompactionStatus { last_error, status }))
 }
 
-/// Refuses policies that turn deduplication or automatic compaction on while the cluster level is too low.
-pub(super) async fn check_level(
-    rest: &Rest,
-    deduplication: Option<bool>,
-    threshold: Option<i64>,
-) -> RestResult<()> {
-    if deduplication == Some(true) {
-        rest.backend.require_topic_state("deduplication").await?;
-    }
-    if threshold > Some(0) {
-        rest.backend.require_topic_state("compaction").await?;
-    }
-    Ok(())
-}
-
 async fn start(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult {
-    rest.backend.require_topic_state("compaction").await?;
     let is_partitioned = rest.namespaces.partitioned(topic).is_some();
     each_target(rest, topic, |owners, target| async move {
         match owners.compact_topic(&target).await {

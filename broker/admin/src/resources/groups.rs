@@ -171,7 +171,6 @@ async fn reset(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestRe
     if let Some(other) = only.as_ref().filter(|it| it.namespace() != namespace) {
         return Err(RestError::invalid(format_args!("{other} is not in the group's namespace {namespace}")));
     }
-    require_level(rest, Level::EXTENDED_STATE, "resetting offsets").await?;
     let precondition =
         |text| RestError::precondition(format!("{}: group {name} {text}", Code::PRECONDITION_FAILED));
     let refused = |refusal| match refusal {

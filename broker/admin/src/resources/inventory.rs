@@ -117,7 +117,7 @@ fn missing<T: Item>(name: &str) -> RestError {
 /// The item that the request names.
 pub(super) async fn find<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<T> {
     let name = required(req, NAME)?;
-    let source = rest.backend.0.inventory::<T>().await.map_err(failure)?.ok_or_else(|| missing::<T>(name))?;
+    let source = rest.backend.0.inventory::<T>().ok_or_else(|| missing::<T>(name))?;
     let page = Page { from: name.to_owned(), limit: 1, filter: None };
     let mut found = source.list(&namespace.name, page).await.map_err(failure)?;
     found.pop().filter(|it| it.name() == name).ok_or_else(|| missing::<T>(name))
@@ -133,7 +133,7 @@ async fn list<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -
         from: req.query(FROM).unwrap_or_default().to_owned(),
         limit: req.number_up_to(LIMIT, PAGE_MAX)?.unwrap_or(PAGE_DEFAULT),
     };
-    Ok(Json(match rest.backend.0.inventory::<T>().await.map_err(failure)? {
+    Ok(Json(match rest.backend.0.inventory::<T>() {
         Some(source) => source.list(&namespace.name, page).await.map_err(failure)?,
         None => Vec::new(),
     }))
@@ -141,7 +141,7 @@ async fn list<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -
 
 async fn delete<T: Item>(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
     let name = required(req, NAME)?;
-    match rest.backend.0.inventory::<T>().await.map_err(failure)? {
+    match rest.backend.0.inventory::<T>() {
         Some(source) if source.delete(&namespace.name, name).await.map_err(failure)? => Ok(NoContent),
         _ => Err(missing::<T>(name)),
     }

@@ -33,7 +33,6 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn control(rest: &Rest) -> RestResult<Arc<dyn MirrorControl>> {
-    super::require_level(rest, Level::EXTENDED_STATE, "a mirror").await?;
     rest.backend.0.mirrors().ok_or_else(|| {
         RestError::precondition("a mirror needs a Kafka port on every broker. Pass --kafka-port")
     })

@@ -131,8 +131,6 @@ async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult 
         replication::check_allowed(rest, name.tenant(), &policies.allowed_clusters, clusters)?;
     }
     policies::check_all(rest, name.tenant().as_str(), &policies).await?;
-    super::compaction::check_level(rest, policies.deduplication_enabled, policies.compaction_threshold)
-        .await?;
     if let Some(policy) = &policies.persistence {
         super::ledger_placement::check_persistence(rest, name, Some(policy)).await?;
     }

@@ -195,18 +195,6 @@ fn refuse_unenforced(list: &[&str], row: &Row, value: &Value) -> Result<(), Rest
     )))
 }
 
-async fn check_level(rest: &Rest, row: &Row, value: &Value) -> RestResult<()> {
-    if row.path == "replicatorDispatchRate" {
-        super::replication::require_level(rest).await?;
-    }
-    if row.path == "schemaConversion" {
-        super::require_level(rest, Level::EXTENDED_STATE, "schema conversion").await?;
-    }
-    let deduplication = lenient_json::boolean(value).filter(|_| row.path.starts_with("deduplication"));
-    let threshold = lenient_json::integer(value).filter(|_| row.path == "compactionThreshold");
-    super::compaction::check_level(rest, deduplication, threshold).await
-}
-
 /// Validates a new value of a policy. `enforced` lists the enforced policies of the namespace or topic.
 async fn check_value(
     rest: &Rest,
@@ -217,11 +205,7 @@ async fn check_value(
 ) -> Result<(), RestError> {
     check_object_store(rest, tenant, row.path, value, is_off(row, value))?;
     refuse_unenforced(enforced, row, value)?;
-    check(rest, row.check, value)?;
-    if enforced_policies::FROM_LEVEL_3.contains(&row.path) && !is_off(row, value) {
-        rest.backend.require_topic_state(&format!("the {} policy", row.path)).await?;
-    }
-    check_level(rest, row, value).await
+    check(rest, row.check, value)
 }
 
 /// The value in a request that sets a policy.

@@ -63,11 +63,6 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Fails unless all brokers can replicate. No policy can name another cluster before one is registered.
-pub(super) async fn require_level(rest: &Rest) -> RestResult<()> {
-    super::require_level(rest, Level::REPLICATION, "geo-replication").await
-}
-
 pub(super) fn to_public(rest: &Rest, stored: &Clusters) -> Clusters {
     stored.iter().map(|name| rest.namespaces.clusters().names().to_public(name)).collect()
 }

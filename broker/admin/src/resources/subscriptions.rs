@@ -1,6 +1,5 @@
 //! Subscriptions of a topic, or of all partitions of a partitioned topic.
 
-use super::replication::require_level;
 use super::topics::{FORCE, each_target, is_partition, or_unused, partitions_of, refuse_partitioned};
 use super::{Properties, topic_path};
 use crate::api::{ApiError, StatsOptions, Target};
@@ -164,9 +163,6 @@ async fn list(rest: &Rest, _: &Request, LiveTopic(topic): &LiveTopic) -> RestRes
 /// Creates the subscription on every partition that lacks it, and the topic too if auto-creation is allowed.
 async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
     let body = &PositionBody::of(req)?.unwrap_or_else(PositionBody::latest);
-    if req.flag(REPLICATED) {
-        require_level(rest).await?;
-    }
     if rest.namespaces.must_be_partitioned(topic) {
         rest.namespaces.partition_metadata(topic, rest.session.may_auto_create(topic)).await?;
     }
@@ -228,7 +224,6 @@ async fn is_replicated(
 async fn set_replicated(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
     let on = lenient_json::boolean(&req.json_required()?);
     let on = on.ok_or_else(|| RestError::bad_request("the body must be true or false"))?;
-    require_level(rest).await?;
     where_subscribed(rest, subscription, |owners, target| async move {
         owners.set_replicated(&target, &subscription.name, on).await
     })

@@ -130,19 +130,6 @@ fn add_groups(stats: &mut TopicStats, groups: Option<&GroupLoad>, topic: &TopicN
     }
 }
 
-/// A broker of release 0.2 has no extended stats, so each entry counts as one message.
-fn estimate_extended(stats: &mut TopicStats) {
-    let total = stats.extended.insert(ExtendedStats::default());
-    for sub in stats.subscriptions.values_mut() {
-        *total += *sub.extended.insert(ExtendedStats {
-            backlog_messages: sub.msg_backlog,
-            backlog_is_estimate: sub.msg_backlog > 0,
-            connected_consumers: sub.consumers.len() as u64,
-            needs_read_compacted: false,
-        });
-    }
-}
-
 async fn stats(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<TopicStats>> {
     hide_partitioned(rest, topic)?;
     let stats = rest.backend.topic_stats(topic, options(req)).await;
@@ -195,9 +182,6 @@ async fn partitioned_stats(
     let answers = answers.await?;
     let groups = group_load(rest, req, topic).await;
     for (mut stats, partition) in answers {
-        if req.flag(EXTENDED) && stats.extended.is_none() {
-            estimate_extended(&mut stats);
-        }
         total.add(&stats);
         add_groups(&mut stats, groups.as_ref(), &partition);
         if req.flag(PER_PARTITION) {

@@ -203,7 +203,6 @@ pub(super) async fn hash(
 
 /// Replaces a user if it exists, or if it does not, as `must_exist` says.
 async fn replace(rest: &Rest, UserName(tenant, name): &UserName, must_exist: bool, new: User) -> RestResult {
-    super::require_level(rest, Level::ACCESS_CONTROL, "managing users").await?;
     let mut exists = false;
     let mut change = |Account { user, .. }: &mut Account| {
         exists = !user.credentials.is_empty();
@@ -244,7 +243,6 @@ async fn change_key(
             "an access key follows the rules for a user's name, has no comma and is not a token",
         ));
     }
-    super::require_level(rest, Level::ACCESS_CONTROL, "managing users").await?;
     let secret = match secret {
         Some(text) => Some(rest.namespaces.secrets().protect(text).await.map_err(NamespaceError::from)?),
         None => None,
@@ -302,7 +300,6 @@ async fn revoke(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<String>> 
     let invalid = || RestError::bad_request(r#"the body must be {"token": "…"}, with a JSON Web Token"#);
     let Revocation { token } = typed(req.json_required()?).map_err(|_| invalid())?;
     let (id, record) = revocation(token.as_bytes()).map_err(|_| invalid())?;
-    super::require_level(rest, Level::ACCESS_CONTROL, "revoking a token").await?;
     rest.namespaces.logins().revoke(&id, &record, rest.clock.wall_ms().saturating_sub(CLOCK_SKEW_MS)).await?;
     Ok(Json(id))
 }

@@ -218,7 +218,7 @@ pub(crate) async fn handle_forwarded(
         Err(error) if error.retry != Retry::Never => (error.retry, error.into_response()),
         Err(error) => (Retry::Never, error_response(dispatcher, &method, &uri, error)),
     };
-    envelope::encode_response(response, retry, call.format).await
+    envelope::encode_response(response, retry).await
 }
 
 /// Runs a forwarded request once, as its original principal. It is not forwarded again, so it cannot loop.

@@ -354,7 +354,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_past_a_limit_stores_nothing() {
-        for level in [Level::ACCESS_CONTROL, Level::TENANT_ISOLATION] {
+        for level in [Level::MINIMUM, Level::TENANT_ISOLATION] {
             let tasks = TaskGroup::new();
             let catalog = open(&store(), &tasks).await;
             set_level(&catalog, level).await;

@@ -31,8 +31,7 @@ pub(crate) async fn create_builtin(namespaces: &Namespaces) -> Result<(), Namesp
         records.push(Builtin { key: keys.tenant(name.tenant()), value: encode(&tenant), is_tenant: true });
         if namespaces.policies(&name).is_some()
             || store.get(&keys.restore(&name)).await?.is_some()
-            || (!incarnations.has_sweepers()
-                && incarnations.has_state(&name, incarnations.are_stored().await?).await?)
+            || (!incarnations.has_sweepers() && incarnations.has_state(&name).await?)
         {
             continue;
         }

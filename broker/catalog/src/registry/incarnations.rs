@@ -19,8 +19,8 @@ use tokio_util::sync::CancellationToken;
 /// All state under the name of an existing namespace or topic therefore belongs to its current incarnation.
 ///
 /// A namespace's incarnation is at least as high as every ownership epoch of its predecessors, and its own epochs
-/// start above it. State that carries an epoch thus also carries the incarnation. Below cluster level 7 neither
-/// tombstones nor incarnations are stored, and the bundles' epoch counters stay in their place.
+/// start above it. State that carries an epoch thus also carries the incarnation. A namespace that was
+/// deleted below cluster level 7 has left its epoch counters instead of a tombstone.
 #[derive(Clone, Copy)]
 pub struct Incarnations<'a>(pub(crate) &'a Namespaces);
 
@@ -103,15 +103,10 @@ impl<'a> Incarnations<'a> {
         })
     }
 
-    /// Whether the cluster level allows tombstones and incarnations.
-    pub(super) async fn are_stored(self) -> Result<bool, MetaError> {
-        self.0.has_level(Level::EXTENDED_STATE).await
-    }
-
     /// The write that belongs in the transaction of a deletion.
-    pub(super) async fn tombstone(self, deleted: &Deleted) -> Result<Option<Op>, MetaError> {
+    pub(super) fn tombstone(self, deleted: &Deleted) -> Option<Op> {
         let is_persistent = !matches!(deleted, Deleted::Topic(topic) if !topic.is_persistent());
-        Ok((is_persistent && self.are_stored().await?).then(|| Op::put(deleted.key(self.0.keys()), "")))
+        is_persistent.then(|| Op::put(deleted.key(self.0.keys()), ""))
     }
 
     /// Completes an earlier deletion of a topic. Returns a condition for the transaction that creates it.
@@ -125,9 +120,8 @@ impl<'a> Incarnations<'a> {
     /// Completes an earlier deletion of a namespace, and returns the incarnation of the next one.
     pub(super) async fn prepare_namespace(self, name: &NamespaceName) -> Result<Option<u64>, NamespaceError> {
         for _ in 0..ATTEMPTS {
-            let are_stored = self.are_stored().await?;
-            if !self.has_state(name, are_stored).await? {
-                return if are_stored { Ok(self.next().await?.or(Some(0))) } else { Ok(None) };
+            if !self.has_state(name).await? {
+                return Ok(self.next().await?.or(Some(0)));
             }
             if self.0.store().get(&self.0.keys().namespace(name)).await?.is_some() {
                 return Err(NamespaceError::NamespaceExists(name.clone()));
@@ -145,12 +139,11 @@ impl<'a> Incarnations<'a> {
     }
 
     /// Whether a namespace has any key that a sweep would delete.
-    pub(super) async fn has_state(self, name: &NamespaceName, are_stored: bool) -> Result<bool, MetaError> {
+    pub(super) async fn has_state(self, name: &NamespaceName) -> Result<bool, MetaError> {
         let store = self.0.store();
         let keys = self.0.keys();
-        let bundles = if are_stored { keys.bundles_prefix(name) } else { keys.owners_prefix(name) };
         let prefixes = [
-            bundles,
+            keys.bundles_prefix(name),
             keys.cursor_logs_prefix(name),
             keys.topic_settings_prefix(name),
             keys.schemas_prefix(name),

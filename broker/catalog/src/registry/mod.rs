@@ -513,7 +513,7 @@ impl Namespaces {
         }
         let key = self.keys().namespace(name);
         let deleted = Deleted::Namespace(name.clone());
-        let tombstone = self.incarnations().tombstone(&deleted).await?;
+        let tombstone = self.incarnations().tombstone(&deleted);
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
             if !decode::<Policies>(&found.value)?.deleted {

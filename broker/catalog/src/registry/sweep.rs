@@ -106,7 +106,7 @@ async fn attempt(
         Deleted::Namespace(name) if is_due => sweep.free_namespace(name).await?,
         Deleted::Topic(name) if is_due => sweep.free_topic(name).await?,
         // Without tombstones, a client can create the topic again before the sweep.
-        Deleted::Topic(name) if is_just_deleted && incarnations.tombstone(deleted).await?.is_none() => {
+        Deleted::Topic(name) if is_just_deleted && incarnations.tombstone(deleted).is_none() => {
             outer.remove_grants(name).await?;
             namespaces.delete_topic_record(name).await?;
         }
@@ -162,11 +162,9 @@ impl Sweep<'_> {
     async fn free_namespace(&self, name: &NamespaceName) -> Result<(), NamespaceError> {
         let keys = self.namespaces.keys();
         let incarnations = self.namespaces.incarnations();
-        let tombstone = incarnations.tombstone(self.deleted).await?;
+        let tombstone = incarnations.tombstone(self.deleted);
         // Only an empty namespace can be deleted. One with topics has lost its record, and still needs its cursors.
-        if !incarnations.has_state(name, tombstone.is_some()).await?
-            || self.namespaces.has_topics(name).await?
-        {
+        if !incarnations.has_state(name).await? || self.namespaces.has_topics(name).await? {
             return Ok(());
         }
         if self.has_tombstone {

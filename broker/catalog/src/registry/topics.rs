@@ -357,7 +357,7 @@ impl Namespaces {
     ) -> Result<(), NamespaceError> {
         let key = self.keys().partitioned(topic);
         let settings = self.keys().topic_settings(topic);
-        let tombstone = self.incarnations().tombstone(&Deleted::Topic(topic.clone())).await?;
+        let tombstone = self.incarnations().tombstone(&Deleted::Topic(topic.clone()));
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
             if found.mod_revision != deletion.revision {

@@ -308,8 +308,8 @@ pub(crate) enum AdminCommand {
 /// Flags of `admin cluster-level`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClusterLevelArgs {
-    /// Raise the level to the highest that this build supports. This cannot be undone: older releases must
-    /// not run in the cluster afterwards.
+    /// Raise the level to the highest that this build supports, or to 7 if it is below that. This cannot be
+    /// undone: older releases must not run in the cluster afterwards.
     #[arg(long)]
     pub(crate) raise: bool,
     /// Configuration file (TOML) that says where the metadata is.

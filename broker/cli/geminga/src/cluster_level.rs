@@ -7,7 +7,7 @@ use anyhow::Result;
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_common::error::Code;
 use geminga_common::metadata::MetadataStore;
-use geminga_common::metadata::cluster_level::{self as level, Level, Raise, Survey};
+use geminga_common::metadata::cluster_level::{self as level, Level, NodeLevel, Raise, Survey};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
 use std::io::Write as _;
@@ -36,7 +36,6 @@ pub(crate) async fn main(args: ClusterLevelArgs) -> Result<ExitCode> {
 
 async fn run(store: &dyn MetadataStore, cluster: &str, raise: bool) -> Result<()> {
     let keys = Keys::new(cluster);
-    let target = Level::SUPPORTED;
     let is_removed = |record: &[u8]| BookieRecord::decode(record).is_ok_and(|r| r.state == NodeState::Gone);
     let mut out = std::io::stdout();
     let mut raised = false;
@@ -46,8 +45,8 @@ async fn run(store: &dyn MetadataStore, cluster: &str, raise: bool) -> Result<()
             let text = format!("cluster {cluster} has no brokers and no bookies. Check --config");
             return Err(failure::coded(Code::NOT_FOUND, text));
         }
-        let outcome = match raise {
-            true => level::raise(store, &keys, &survey, target).await.map_err(failed)?,
+        let outcome = match raise && !raised {
+            true => level::raise(store, &keys, &survey, survey.target()).await.map_err(failed)?,
             false => Raise::NotNeeded,
         };
         match outcome {
@@ -56,8 +55,11 @@ async fn run(store: &dyn MetadataStore, cluster: &str, raise: bool) -> Result<()
             Raise::Raised => raised = true,
             Raise::Outdated => {}
             Raise::NotNeeded => {
-                let done =
-                    if raised { format!("Raised the cluster level to {target}.\n") } else { String::new() };
+                let done = if raised {
+                    format!("Raised the cluster level to {}.\n", survey.level)
+                } else {
+                    String::new()
+                };
                 return Ok(write!(out, "{done}{}{}", table(cluster, &survey), advice(&survey))?);
             }
             Raise::Blocked => {
@@ -88,27 +90,33 @@ fn table(cluster: &str, survey: &Survey) -> String {
     text
 }
 
-fn names_below(survey: &Survey, level: Level) -> String {
-    survey.below(level).map(|node| format!("{} {}", node.role, node.name)).collect::<Vec<_>>().join(", ")
+fn names<'a>(nodes: impl Iterator<Item = &'a NodeLevel>) -> String {
+    nodes.map(|node| format!("{} {}", node.role, node.name)).collect::<Vec<_>>().join(", ")
 }
 
 fn blocked(survey: &Survey) -> String {
-    format!(
-        "Level {} is blocked by {}. Upgrade and start these nodes, or remove a lost bookie with \
-         `geminga admin remove-bookie`",
-        Level::SUPPORTED,
-        names_below(survey, Level::SUPPORTED)
-    )
+    let target = survey.target();
+    let remedy = if target == Level::MINIMUM {
+        "Stop these nodes, or upgrade them to release 0.3"
+    } else {
+        "Upgrade and start these nodes, or remove a lost bookie with `geminga admin remove-bookie`"
+    };
+    format!("Level {target} is blocked by {}. {remedy}", names(survey.blockers(target)))
 }
 
 fn advice(survey: &Survey) -> String {
-    let too_old = names_below(survey, survey.level);
+    let too_old = names(survey.below(survey.level));
     if !too_old.is_empty() {
         format!("Warning: these nodes are below the cluster level and must be upgraded: {too_old}.\n")
     } else if survey.level >= Level::SUPPORTED {
         String::new()
-    } else if survey.below(Level::SUPPORTED).next().is_some() {
+    } else if survey.blockers(survey.target()).next().is_some() {
         format!("{}.\n", blocked(survey))
+    } else if survey.level < Level::MINIMUM {
+        format!(
+            "This build needs level {}. Pass --raise; releases before 0.3 must not run afterwards.\n",
+            Level::MINIMUM
+        )
     } else {
         format!(
             "All nodes support level {}. Pass --raise once you no longer need a rollback.\n",

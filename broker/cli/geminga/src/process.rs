@@ -1,8 +1,7 @@
 //! Start-up and shutdown steps that all server roles share: logging, runtime, listeners and signals.
 
-use crate::failure;
 use crate::log_format::{self, EscapedFields, LogFormat};
-use crate::moved_log_targets;
+use crate::{failure, moved_log_targets};
 use anyhow::Context as _;
 use geminga_broker::{AUDIT_TARGET, Broker};
 use geminga_common::connections::ConnectionLimits;

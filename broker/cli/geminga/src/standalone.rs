@@ -22,12 +22,10 @@ use geminga_broker::{Addresses, Broker, GatedStore};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::disk::{Disk, OpenMode, RealDisk};
 use geminga_common::error::{Code, Coded as _};
-use geminga_common::metadata::MeasuredStore;
-use geminga_common::metadata::MetadataStore;
-use geminga_common::metadata::cluster_level as level;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::redb::{self, RedbStore};
 use geminga_common::metadata::session::{self, Session};
+use geminga_common::metadata::{MeasuredStore, MetadataStore, cluster_level as level};
 use geminga_common::metrics::{self, Labels};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{TaskGroup, run_main};
@@ -243,6 +241,8 @@ async fn open_stores(
     let bookie = Bookie::open(settings, disk.clone(), clock.clone(), tasks)
         .map_err(|error| store_failure(&error, &store_path))?;
     dir_check.register(&*metadata, checked, &bookie, serves_damaged).await?;
+    level::raise_standalone(&*metadata, &dir_check.keys).await.map_err(level_check::failed)?;
+    bookie.allow_bulk_files();
     Ok((metadata, bookie))
 }
 
@@ -275,7 +275,11 @@ async fn open_metadata(
     let metadata = RedbStore::open(disk.clone(), &path, clock.clone(), tasks)
         .map_err(|error| metadata_failure(&error, &path))?;
     let metadata: Arc<dyn MetadataStore> = Arc::new(metadata);
-    level::check(&*metadata, &dir_check.keys).await.map_err(level_check::failed)?;
+    match level::check(&*metadata, &dir_check.keys).await {
+        // The server raises the level once all other checks have passed.
+        Ok(()) | Err(level::LevelError::TooLow(_)) => {}
+        Err(error) => return Err(level_check::failed(error)),
+    }
     let checked = dir_check.check(&*metadata, &whose).await?;
     Ok((metadata, dir_check, checked))
 }
@@ -340,11 +344,7 @@ async fn start_broker(
     let session = session::Settings { ttl: LEASE, keys: Vec::new() };
     let session = Session::start(metadata.clone(), clock.clone(), session, storage_tasks).await?;
     let one = QuorumSpec::new(1, 1, 1).expect("1/1/1 is a quorum");
-    for follow in [
-        geminga_bookie::node::follow_watermark,
-        geminga_bookie::node::follow_level,
-        geminga_bookie::node::report_scrubs,
-    ] {
+    for follow in [geminga_bookie::node::follow_watermark, geminga_bookie::node::report_scrubs] {
         follow(metadata.clone(), Keys::new(&config.broker.cluster), bookie, tasks);
     }
     let rpc = InProcess::new([bookie.clone()]);

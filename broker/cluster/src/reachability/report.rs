@@ -1,4 +1,4 @@
-//! A broker's report on its broken links: a JSON record under `reach/{broker}`, from cluster level 7 on.
+//! A broker's report on its broken links: a JSON record under `reach/{broker}`.
 
 use crate::Peer;
 use serde::{Deserialize, Serialize};

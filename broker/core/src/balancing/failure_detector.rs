@@ -2,7 +2,7 @@
 //!
 //! A refused connection to a port that answered before means that the host runs but the process does not, and
 //! evicts that broker at once. Any other broken link is reported in the metadata store, and the [`Verdict`] on all
-//! reports says which broker is evicted or isolates itself. Below cluster level 7 there are no reports.
+//! reports says which broker is evicted or isolates itself.
 //!
 //! A wrong verdict loses no data, because fencing gives safety. It only moves the broker's bundles.
 //!
@@ -56,7 +56,7 @@ pub(crate) async fn run(balancing: Arc<Balancing>) {
             tokio::select! {
                 biased;
                 Ok(()) = members.changed() => {
-                    detector.brokers.read_members(topics.context.level.allows(Level::EXTENDED_STATE));
+                    detector.brokers.read_members();
                     detector.verdict = None;
                 }
                 () = changed.notified() => {}
@@ -88,16 +88,14 @@ impl Detector<'_> {
         let stored = reports.stored();
         let is_isolated = self.schedule.is_isolated();
         let mut report = Report { broker: self.own.clone(), is_isolated, ..Report::default() };
-        if topics.context.level.allows(Level::EXTENDED_STATE) {
-            // An isolated broker asks for no lease, so its report shows whether it reaches the store.
-            let is_cut =
-                if is_isolated { !reports.is_published() } else { topics.storage.lease.held().is_none() };
-            self.lacks_metadata_since =
-                self.lacks_metadata_since.or(Some(now)).filter(|_| is_cut && self.brokers.any_holds_lease());
-            self.brokers.check(&stored, &mut report, now);
-            if let Some(bookies) = &mut self.bookies {
-                bookies.check(&stored, &mut report, now);
-            }
+        // An isolated broker asks for no lease, so its report shows whether it reaches the store.
+        let is_cut =
+            if is_isolated { !reports.is_published() } else { topics.storage.lease.held().is_none() };
+        self.lacks_metadata_since =
+            self.lacks_metadata_since.or(Some(now)).filter(|_| is_cut && self.brokers.any_holds_lease());
+        self.brokers.check(&stored, &mut report, now);
+        if let Some(bookies) = &mut self.bookies {
+            bookies.check(&stored, &mut report, now);
         }
         reports.publish(&report);
         let verdict = self.verdict(&report);

@@ -32,8 +32,6 @@ struct Leader {
     balancer: Balancer,
     /// The totals of the previous round, which all brokers use to assign bundles.
     totals: ClusterLoad,
-    /// The cluster level allows splits. It is never lowered.
-    may_split: bool,
 }
 
 impl Leader {
@@ -57,11 +55,7 @@ impl Leader {
         }
         let topics = &balancing.topics;
         let namespaces = &balancing.topics.bundles.namespaces;
-        self.may_split = self.may_split || split::is_supported(topics).await.unwrap_or(false);
-        let may_split = self.may_split;
-        let bundle_count = |name: &NamespaceName| {
-            Some(namespaces.boundaries().of(name).filter(|_| may_split)?.ranges().count())
-        };
+        let bundle_count = |name: &NamespaceName| Some(namespaces.boundaries().of(name)?.ranges().count());
         let rules = Rules::current(namespaces).with_zones(&peers);
         let config = &topics.context.config.balancer;
         let actions = self.balancer.round(&plan::Cluster {

@@ -16,15 +16,17 @@ use geminga_broker_cluster::ownership::{BundleOwner, Member, Owner};
 use geminga_broker_cluster::placement::requests::{Request, Status};
 use geminga_broker_cluster::placement::{Assigner, BrokerLoad, BundleError, SplitAt, split_points};
 use geminga_broker_cluster::reachability::Report;
-use geminga_broker_rpc::Format;
+use geminga_broker_rpc::{decode_call, encode_answer};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::list_all;
 use geminga_common::names::Bundle;
+use geminga_common::span;
 use geminga_common::tasks::OnFailure;
-use geminga_common::{span, trace::traced};
+use geminga_common::trace::traced;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -140,7 +142,7 @@ impl Balancing {
     fn short_load(&self) -> BrokerLoad {
         let context = &self.topics.context;
         let ownership = &self.topics.bundles.ownership;
-        if ownership.count() <= IDLE_BUNDLES_MAX || !context.level.allows(Level::EXTENDED_STATE) {
+        if ownership.count() <= IDLE_BUNDLES_MAX {
             return self.load();
         }
         let mut listed =
@@ -240,12 +242,12 @@ impl Balancing {
     }
 
     /// Answers a control request. The work continues if the caller is cancelled.
-    pub(crate) fn handle(self: &Arc<Self>, request: Request, format: Format) -> BoxFuture<'_, Bytes> {
+    pub(crate) fn handle(self: &Arc<Self>, request: Request) -> BoxFuture<'_, Bytes> {
         Box::pin(async move {
-            let refuse = |error| format.encode(&Err::<(), BundleError>(error), &[]);
+            let refuse = |error| encode_answer(&Err::<(), BundleError>(error), &[]);
             let balancing = self.clone();
             let (done, response) = oneshot::channel();
-            let work = async move { drop(done.send(balancing.answer(request, format).await)) };
+            let work = async move { drop(done.send(balancing.answer(request).await)) };
             self.topics.context.tasks.spawn("control request", OnFailure::Log, work);
             response.await.unwrap_or_else(|_| refuse(BundleError::unavailable("the broker is stopping")))
         })
@@ -268,7 +270,7 @@ impl Balancing {
     }
 
     async fn send_to_self<T: DeserializeOwned>(self: &Arc<Self>, request: Request) -> Result<T, BundleError> {
-        let answer = Format::default().decode(self.handle(request, Format::default()).await);
+        let answer = decode_call(self.handle(request).await);
         answer.ok_or_else(|| BundleError::unavailable("the response is malformed"))?.0
     }
 
@@ -288,24 +290,23 @@ impl Balancing {
         Some(Handover { topics: &self.topics, assigner: self.assigner()?, bundle })
     }
 
-    async fn answer(&self, request: Request, format: Format) -> Bytes {
+    async fn answer(&self, request: Request) -> Bytes {
         match request {
             Request::Ping => {
                 let lease = self.topics.storage.lease.held().map(|(lease, _)| lease.0);
                 let status = Status { process: self.topics.context.boot, lease, leaving: self.is_leaving() };
                 // Brokers ping each other, so large answers check both directions.
-                let is_padded = self.topics.context.level.allows(Level::EXTENDED_STATE);
-                format.encode(&Ok::<_, BundleError>(status), if is_padded { &PING_PADDING } else { &[] })
+                encode_answer(&Ok::<_, BundleError>(status), &PING_PADDING)
             }
             Request::Load(totals) => {
                 self.assigner().into_iter().for_each(|assigner| assigner.set_loads(totals.clone()));
-                format.encode(&Ok::<_, BundleError>(self.short_load()), &[])
+                encode_answer(&Ok::<_, BundleError>(self.short_load()), &[])
             }
             Request::Take { bundle, from, cooldown } => {
-                format.encode(&self.take(&bundle, from, cooldown).await, &[])
+                encode_answer(&self.take(&bundle, from, cooldown).await, &[])
             }
-            Request::Move { bundle, to } => format.encode(&self.move_own(&bundle, to.as_deref()).await, &[]),
-            Request::Split { bundle, at } => format.encode(&self.split_own(&bundle, at).await, &[]),
+            Request::Move { bundle, to } => encode_answer(&self.move_own(&bundle, to.as_deref()).await, &[]),
+            Request::Split { bundle, at } => encode_answer(&self.split_own(&bundle, at).await, &[]),
         }
     }
 

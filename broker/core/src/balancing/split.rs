@@ -56,19 +56,7 @@ pub(super) async fn run(
     Ok(children)
 }
 
-/// Whether all brokers compare the boundaries when they acquire a bundle.
-pub(super) async fn is_supported(topics: &Topics) -> Result<bool, BundleError> {
-    let level = cluster_level::read(&*topics.storage.metadata, &topics.storage.keys).await;
-    Ok(level.map_err(BundleError::unavailable)? >= Level::BUNDLE_SPLIT)
-}
-
 async fn check_allowed(topics: &Topics, parent: &Bundle, children: usize) -> Result<(), BundleError> {
-    if !is_supported(topics).await? {
-        return Err(BundleError::Refused(format!(
-            "splitting bundles needs cluster level {}; raise it with `geminga admin cluster-level --raise`",
-            Level::BUNDLE_SPLIT
-        )));
-    }
     let bundles =
         topics.bundles.namespaces.boundaries().of(&parent.namespace).ok_or(BundleError::NoSuchBundle)?;
     let count = bundles.ranges().count() + children - 1;

@@ -179,18 +179,6 @@ async fn a_broker_with_old_boundaries_cannot_acquire_a_split_bundle() {
     let world = World::new(2).await;
     let traffic = start_traffic(&world, 1, 4).await;
     let split = async || world.brokers[0].server.admin.balancing().split(&whole(), SplitAt::Middle).await;
-    let set_level = async |level: &'static str| {
-        world
-            .cluster
-            .store
-            .txn(Txn { compares: Vec::new(), ops: vec![Op::put(world.cluster.keys.cluster_level(), level)] })
-            .await
-            .unwrap();
-    };
-    set_level("1").await;
-    assert!(matches!(split().await, Err(BundleError::Refused(why)) if why.contains("cluster level 2")));
-    assert_eq!(traffic[0].sent.take_events(), [], "a refused split closes no client");
-    set_level("2").await;
     assert_eq!(split().await.unwrap().len(), 2);
     assert_eq!(split().await, Err(BundleError::NoSuchBundle));
     verify(&world, traffic, "after a split").await;

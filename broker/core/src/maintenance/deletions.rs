@@ -44,11 +44,8 @@ async fn end_ownership(
     let keys = &topics.storage.keys;
     for counter in list_all(store, &keys.bundles_prefix(name)).await? {
         let Some(bundle) = keys.bundle_of_key(&counter.key) else { continue };
-        let mut ops = vec![Op::delete(keys.owner(&bundle))];
-        if sweep.has_tombstone {
-            sweep.namespaces.incarnations().raise(decode_epoch(&counter.value).map_or(0, |it| it.0)).await?;
-            ops.push(Op::delete(&counter.key));
-        }
+        sweep.namespaces.incarnations().raise(decode_epoch(&counter.value).map_or(0, |it| it.0)).await?;
+        let ops = vec![Op::delete(keys.owner(&bundle)), Op::delete(&counter.key)];
         sweep.with(vec![Compare::ModRevision(counter.key, counter.mod_revision)]).commit(ops).await?;
         topics.bundles.ownership.verify(&bundle).await;
     }

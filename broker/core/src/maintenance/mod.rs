@@ -129,7 +129,6 @@ pub(crate) fn start(
 }
 
 async fn follow_level(topics: Arc<Topics>, deleted: Arc<Changes<Deleted>>) {
-    side_ledgers::await_level(&topics, Level::EXTENDED_STATE).await;
     deletions::add_bundles(&topics, &deleted);
     tokio::join!(
         unloaded_topics::convert_records(&topics),

@@ -7,7 +7,7 @@ use crate::topics::Topics;
 use crate::transaction::{Request, Response};
 use geminga_broker_catalog::Retention;
 use geminga_broker_cluster::placement::{BrokerLoad, BundleError, requests};
-use geminga_broker_rpc::Format;
+use geminga_broker_rpc::decode_call;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_common::metadata::list_all;
 use geminga_common::names::{NamespaceName, SubscriptionName};
@@ -142,9 +142,8 @@ async fn a_load_report_only_counts_idle_bundles() {
         bundles.resolve(&bundle).await.unwrap();
     }
     topics(&broker).open(&topic("t"), true).await.unwrap();
-    let answer =
-        broker.server.core.balancing.handle(requests::Request::Load([].into()), Format::default()).await;
-    let report = Format::default().decode::<Result<BrokerLoad, BundleError>>(answer).unwrap().0.unwrap();
+    let answer = broker.server.core.balancing.handle(requests::Request::Load([].into())).await;
+    let report = decode_call::<Result<BrokerLoad, BundleError>>(answer).unwrap().0.unwrap();
     assert_eq!((report.bundles.len(), report.idle_bundles), (1, 300));
 }
 

@@ -93,7 +93,7 @@ pub(super) async fn load_due(topics: &Arc<Topics>) {
         .await;
 }
 
-/// Loads each topic once whose ledgers should move to pages or to the archive. The cluster level must allow that.
+/// Loads each topic once whose ledgers should move to pages or to the archive.
 pub(super) async fn convert_records(topics: &Arc<Topics>) {
     let stats = &topics.context.unloaded;
     let mut converted = HashSet::new();

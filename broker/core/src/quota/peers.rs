@@ -36,7 +36,7 @@ pub(crate) enum Request {
     Borrow(Vec<(LimiterId, Tokens)>),
     /// Asks for the number of a tenant's connections.
     Connections(String),
-    /// The sender has stored new usage figures, which should be read now.
+    /// Only release 0.3 sends this. It has no effect, because brokers watch the usage reports.
     UsageChanged,
 }
 

@@ -68,15 +68,14 @@ impl Admin {
         &self.core.topics.bundles.namespaces
     }
 
-    /// The steps of a backup. Fails unless the cluster level allows them.
-    pub async fn backups(&self) -> Result<Backups<'_>, TopicError> {
-        self.require_level(Level::EXTENDED_STATE, "a backup").await.map(|()| Backups(&self.core.topics))
+    /// The steps of a backup.
+    pub fn backups(&self) -> Backups<'_> {
+        Backups(&self.core.topics)
     }
 
-    /// The steps of a namespace's restore. Fails unless the cluster level allows them.
-    pub async fn restore<'a>(&'a self, name: &'a NamespaceName) -> Result<Restore<'a>, TopicError> {
-        self.require_level(Level::EXTENDED_STATE, "a restore").await?;
-        Ok(Restore { topics: &self.core.topics, name })
+    /// The steps of a namespace's restore.
+    pub fn restore<'a>(&'a self, name: &'a NamespaceName) -> Restore<'a> {
+        Restore { topics: &self.core.topics, name }
     }
 
     /// Coordinators and their transactions.
@@ -86,9 +85,8 @@ impl Admin {
     }
 
     /// A protocol's sessions, queues or exchanges. `None` if the cluster cannot have any.
-    pub async fn inventory<T: 'static>(&self) -> Result<Option<Arc<dyn Source<T>>>, TopicError> {
-        let is_allowed = self.core.topics.context.level.refresh(Level::QUEUES).await?;
-        Ok(self.core.inventory().get().filter(|_| is_allowed))
+    pub fn inventory<T: 'static>(&self) -> Option<Arc<dyn Source<T>>> {
+        self.core.inventory().get()
     }
 
     /// The connected subscribers whose sessions are on this broker; see [`Source::local_consumers`].
@@ -190,11 +188,6 @@ impl Admin {
     pub async fn health(&self) -> Result<(), Unhealthy> {
         self.core.balancing.check_connected()?;
         self.core.health.run(self.core.is_draining()).await
-    }
-
-    /// Fails unless the cluster level allows topics to store the state that `feature` needs.
-    pub async fn require_topic_state(&self, feature: &str) -> Result<(), TopicError> {
-        self.require_level(Level::TOPIC_STATE, feature).await
     }
 
     /// Fails unless the cluster is at the level that `feature` needs.

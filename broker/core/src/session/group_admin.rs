@@ -34,13 +34,12 @@ impl GroupAdmin<'_> {
     /// `None` if the cluster cannot have groups.
     async fn source(self) -> Result<Option<Arc<dyn GroupSource>>, TopicError> {
         let registry = &self.0.groups;
-        let topics = &self.0.topics;
         let now = self.0.clock().mono();
         let Some(source) = registry.source.get().and_then(Weak::upgrade) else { return Ok(None) };
         let (mut is_used, valid_until) = *registry.is_used.lock();
         is_used = is_used || source.is_active();
         if !is_used && now >= valid_until {
-            is_used = source.is_offered().await? && topics.context.level.refresh(Level::INDEXED_LOGS).await?;
+            is_used = source.is_offered().await?;
             *registry.is_used.lock() = (is_used, now + UNUSED_TTL);
         }
         Ok(is_used.then_some(source))

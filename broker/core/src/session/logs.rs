@@ -31,7 +31,6 @@ impl Logs<'_> {
     async fn open(&self, operation: TopicOperation, name: &TopicName) -> Result<TopicHandle, TopicError> {
         self.0.check_topic(operation, name)?;
         let topics = &self.0.core.topics;
-        topics.context.level.require(Level::INDEXED_LOGS, "this protocol").await?;
         // A partition exists before its first use.
         topics.open(name, name.partition_index().is_some()).await
     }

@@ -402,7 +402,6 @@ impl Session {
             self.check_producer(name, &spec.name)?;
             let is_replicator = is_replicator(&spec.name);
             if is_replicator {
-                self.core.topics.context.level.require(Level::REPLICATION, "geo-replication").await?;
                 // Each copy is still checked if the namespace requires encryption.
                 spec.encrypted = true;
             }

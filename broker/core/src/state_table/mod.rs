@@ -166,7 +166,6 @@ impl<C: Coordinator> StateTable<C> {
         if let Some(coordinator) = self.shards.lock().hold(id) {
             return Ok(coordinator);
         }
-        self.topics.context.level.require(Level::INDEXED_LOGS, "this protocol").await?;
         Box::pin(async { self.load(id, self.topics.bundles.grant(&id.placement()).await?).await }).await
     }
 

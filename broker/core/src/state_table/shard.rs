@@ -54,8 +54,6 @@ impl Shard {
             let log = topics.cursor_logs.get(&grant).await?;
             let (_, attachments) =
                 log.topic(id.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
-            // The previous owner may have written large rows, which this one must be able to write again.
-            topics.context.level.refresh(Level::EXTENDED_STATE).await?;
             let (slots, rows) = Slots::load(attachments, &id)?;
             let written = Notify::new();
             let ended = topics.context.tasks.token().child_token();
@@ -93,22 +91,14 @@ impl Shard {
     /// changes are durable. A crash may keep any prefix of them.
     ///
     /// Only the shard's current owner can complete a write that has a change, even the deletion of a missing row.
-    /// If a row exceeds [`ROW_BYTES_MAX`] below cluster level 7, nothing is written and the error is
-    /// [`TopicError::Limit`]. Any other error ends the shard.
+    /// An error ends the shard.
     pub fn write(
         &self,
         changes: Vec<RowChange>,
     ) -> impl Future<Output = Result<(), TopicError>> + Send + use<> {
         let (reply, result) = Reply::channel();
         let mut slots = self.slots.lock();
-        let sizes = changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        if let Some(size) = sizes.max().filter(|size| *size > ROW_BYTES_MAX)
-            && !self.topics.context.level.allows(Level::EXTENDED_STATE)
-        {
-            reply.send(Err(TopicError::Limit(format!(
-                "{size} bytes of state exceed the limit of {ROW_BYTES_MAX}"
-            ))));
-        } else if self.is_live() {
+        if self.is_live() {
             let done = move |result: Result<(), WriteError>| {
                 reply.send(result.map_err(|error| TopicError::storage(&error)));
             };

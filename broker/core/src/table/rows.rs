@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 
 const VERSION: u8 = 1;
 
-/// The most bytes of key and value in one row below cluster level 7. From then on, the cursor log splits large rows.
+/// The size to which a coordinator should bound a row that clients can grow.
 pub const ROW_BYTES_MAX: usize = 760 << 10;
 
 /// About the memory that a row takes beyond its stored bytes.

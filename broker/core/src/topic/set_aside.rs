@@ -91,7 +91,7 @@ pub(super) fn record(topic: &mut TopicState, cursors: &CursorLog, mut entries: U
         );
     }
     list.reason = reason;
-    if topic.context.level.allows(Level::EXTENDED_STATE) && !topic.closing {
+    if !topic.closing {
         cursors.attach_all(topic.log.topic_id(), [(AttachmentKey::SetAside, list.encode())], Box::new(drop));
     }
 }

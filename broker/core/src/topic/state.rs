@@ -152,7 +152,7 @@ impl TopicState {
 
     /// Whether the topic may write side ledgers and cursor log attachments.
     pub(super) fn stores_state(&self) -> bool {
-        self.name.is_persistent() && self.context.level.allows_topic_state()
+        self.name.is_persistent()
     }
 
     /// The first entry that the next compaction needs, if the topic is compacted or is going to be.

@@ -286,7 +286,7 @@ impl<S: Sink> Queue<S> {
             Outcome::Reject => self.put(index, it.with(State::Dying(DeathReason::Rejected))),
             Outcome::Interrupted => {
                 self.released += 1;
-                self.changes.failed.push((index, it.record.attempts));
+                self.changes.failed.push(index);
                 it.record.attempts = it.record.attempts.saturating_sub(1).max(1);
                 self.put(index, it.with(State::Ready));
             }
@@ -299,7 +299,7 @@ impl<S: Sink> Queue<S> {
     }
 
     fn fail(&mut self, index: u64, it: Tracked, retry_ms: Option<u64>) {
-        self.changes.failed.push((index, it.record.attempts));
+        self.changes.failed.push(index);
         let state = match self.policy.max_deliveries {
             Some(max) if active(InjectedBug::OneDeliveryTooMany) && it.record.attempts == max => State::Ready,
             Some(max) if it.record.attempts >= max => State::Dying(DeathReason::DeliveryLimit),

@@ -187,8 +187,8 @@ pub struct Record {
 pub struct Changes {
     /// The messages to acknowledge.
     pub finished: Vec<u64>,
-    /// The indexes and numbers of failed attempts.
-    pub failed: Vec<(u64, u32)>,
+    /// The messages whose attempts have failed.
+    pub failed: Vec<u64>,
     /// The pages whose records have changed.
     pub pages: BTreeSet<u64>,
 }

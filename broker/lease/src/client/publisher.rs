@@ -44,8 +44,7 @@ impl Publisher {
     #[must_use]
     pub fn may_combine(&self) -> bool {
         let Access { session, resource, .. } = &self.0.access;
-        self.0.owners.core.has_level(Level::EXTENDED_STATE)
-            && matches!(resource, Resource::Topic(topic) if session.message_size_max(topic).is_none())
+        matches!(resource, Resource::Topic(topic) if session.message_size_max(topic).is_none())
     }
 
     fn queue(&self, messages: &[Message], options: PublishOptions) -> Result<Call> {

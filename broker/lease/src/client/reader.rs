@@ -1,4 +1,4 @@
-//! Reads partitions by index, for clients that keep their own position. It needs cluster level 7.
+//! Reads partitions by index, for clients that keep their own position.
 
 use super::partitions::Handle;
 use crate::error::{LeaseError, Result};

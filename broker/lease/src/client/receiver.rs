@@ -227,9 +227,6 @@ impl Receiver {
 
     /// Like [`Self::ack`], but may take effect only with the next [`Self::flush`].
     pub fn queue_ack(&mut self, receipt: Receipt) -> bool {
-        if !self.subscription.0.owners.core.has_level(Level::EXTENDED_STATE) {
-            return self.ack(receipt);
-        }
         self.in_flight.remove(&receipt.id).map(|it| self.unsent_acks.push(it.current)).is_some()
     }
 

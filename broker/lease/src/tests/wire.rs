@@ -2,10 +2,10 @@
 
 use crate::LeaseError;
 use crate::link::{Command, LeaseRequest, Notice, Request, Response};
-use geminga_broker_core::rpc::{Format, Wire};
+use geminga_broker_core::rpc::Wire;
 
 fn parse<T: Wire>(frame: &'static [u8]) -> T {
-    T::parse(Format::default(), frame.into()).unwrap()
+    T::parse(frame.into()).unwrap()
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::access::Access;
 use crate::error::Exception;
 use crate::topology::{
     Exchange, ExchangeKind, Queue, QueueArguments, QueueEntry, QueueType, check_hash_arguments,
-    check_same_queue, needs_level_7,
+    check_same_queue,
 };
 use crate::wire::{Arguments, Value};
 use geminga_broker_core::Core;
@@ -71,14 +71,11 @@ pub(crate) async fn check_queue(
         }
         _ => {}
     }
-    if needs_level_7(queue.arguments.table()) {
-        core.require_level(Level::EXTENDED_STATE, "a queue with these arguments").await?;
-    }
     Ok(())
 }
 
 /// Completes an exchange that has only its name, its flags and all its arguments.
-pub(crate) async fn new_exchange(core: &Core, kind: &str, given: Exchange) -> Result<Exchange, Exception> {
+pub(crate) fn new_exchange(kind: &str, given: Exchange) -> Result<Exchange, Exception> {
     let unknown = || Exception::precondition(format!("unknown exchange type '{kind}'"));
     let invalid = || Exception::precondition("invalid arg 'alternate-exchange': expected a string");
     let table = given.arguments.table();
@@ -95,9 +92,6 @@ pub(crate) async fn new_exchange(core: &Core, kind: &str, given: Exchange) -> Re
         }
         ExchangeKind::ConsistentHash => check_hash_arguments(exchange.arguments.table())?,
         _ => {}
-    }
-    if matches!(exchange.kind, ExchangeKind::Delayed | ExchangeKind::ConsistentHash) {
-        core.require_level(Level::EXTENDED_STATE, "this type of exchange").await?;
     }
     Ok(exchange)
 }

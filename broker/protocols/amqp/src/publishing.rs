@@ -25,9 +25,7 @@ impl SizeLimit {
     pub(crate) fn of(core: &Core) -> Self {
         let entry = core.size_limits().announced(core.clock().mono());
         let config = core.config();
-        let may_chunk = !config.is_message_size_explicit
-            && entry == config.max_message()
-            && core.has_level(Level::EXTENDED_STATE);
+        let may_chunk = !config.is_message_size_explicit && entry == config.max_message();
         Self { entry, chunked: if may_chunk { CHUNKED_BODY_MAX } else { 0 } }
     }
 
@@ -84,14 +82,13 @@ pub(crate) fn find_targets(
     later.queues.iter().chain(&targets.queues).try_for_each(|it| access.check_publish(&it.declared))
 }
 
-/// The payload without the header `BCC`, if it has that. Its keys are stored apart if the cluster level allows that.
-pub(crate) fn hide_bcc(core: &Core, message: &Message<'_>) -> Option<Bytes> {
+/// The payload without the header `BCC`, if it has that. Its keys are stored apart .
+pub(crate) fn hide_bcc(message: &Message<'_>) -> Option<Bytes> {
     let mut properties = message.parsed_properties();
     let keys = properties.headers().get("BCC")?.bytes;
     let headers = properties.headers().without(&["BCC"]);
     properties.set(Property::Headers, Some(&headers));
-    let bcc = core.has_level(Level::EXTENDED_STATE).then_some(keys);
-    Some(Message { bcc, properties: &properties.encode(), ..*message }.encode())
+    Some(Message { bcc: Some(keys), properties: &properties.encode(), ..*message }.encode())
 }
 
 pub(crate) fn check_properties<'a>(bytes: &'a [u8], user: &str) -> Result<Properties<'a>, Exception> {

@@ -97,7 +97,6 @@ impl TopicInfo {
         }
         let admin =
             session.admin(Permission::Topic(TopicOperation::Lookup), &Resource::Topic(self.topic.clone()))?;
-        admin.require_level(Level::KAFKA, "the Kafka protocol").await?;
         kafka_configs::adopt(admin.namespaces(), &self.topic)
             .await
             .map_err(|error| TopicError::namespace(&self.topic, error))
@@ -154,8 +153,7 @@ impl Topics {
         let topic = topic_name(&self.namespace, name).ok()?;
         let Some(description) = self.directory.describe(&topic) else {
             self.by_name.write().remove(name);
-            return (name == OFFSETS_TOPIC && self.core.has_level(Level::EXTENDED_STATE))
-                .then(|| self.offsets_topic.clone());
+            return (name == OFFSETS_TOPIC).then(|| self.offsets_topic.clone());
         };
         let new = TopicInfo::new(topic, description);
         let unchanged = known
@@ -231,7 +229,6 @@ impl Catalog {
             return Ok(Some(topics));
         }
         let directory = Box::pin(self.topology.directory(namespace)).await.map_err(|_| UNAVAILABLE)?;
-        let _learned = self.core.require_level(Level::EXTENDED_STATE, OFFSETS_TOPIC).await;
         let core = self.core.clone();
         let offsets_topic = Arc::new(TopicInfo::of_offsets(namespace));
         let topics = Arc::new(Topics {

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_broker_catalog::{NamespaceError, Namespaces, kafka_configs};
-use geminga_broker_core::format::RestoredNamespace;
-use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
+use geminga_broker_core::format::{
+    EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal, RestoredNamespace,
+};
 use geminga_broker_core::table::{Rows, Table};
 use geminga_broker_core::topic::BatchSequence;
 use geminga_broker_core::transaction::ProducerTransaction;

@@ -165,9 +165,6 @@ impl MqttServer {
         }
         let access = Access::new(login.watched.session().clone(), namespace.clone(), &connect.client_id)?;
         arrival.permit.set_active();
-        core.require_level(Level::QUEUES, "the MQTT protocol")
-            .await
-            .inspect_err(|error| deps.warn(namespace, error))?;
         let peer: Arc<dyn Client> = Arc::new(Peer { id: core.next_id(), address: address.clone() });
         let quota = access.identity.admit(namespace.tenant(), &peer).await?;
         let listed = arrival.permit.connection();

@@ -70,7 +70,6 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) async fn topic(self, session: &Session, name: &Name) -> Result<Topic, LeaseError> {
-        self.core().require_level(Level::QUEUES, "the NSQ protocol").await?;
         Ok(self.shared.leases.topic(session, &name.topic(self.namespace)))
     }
 }

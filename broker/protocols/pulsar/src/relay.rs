@@ -24,7 +24,6 @@ use tokio::time::timeout;
 
 /// The size of the buffer for each direction.
 const BUFFER: usize = 32 << 10;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client at the other end of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,8 +40,7 @@ struct Header {
     address: SocketAddr,
     /// The common name and the expiry time.
     certificate: Option<(Option<String>, u64)>,
-    /// The relaying broker's process. Release 0.2 neither sends nor reads it.
-    #[serde(default)]
+    /// The relaying broker's process.
     process: u64,
 }
 
@@ -115,35 +113,19 @@ impl Relay {
             is_named(&peer.member.pulsar_url, target)
                 || peer.tls.as_ref().is_some_and(|tls| is_named(&tls.pulsar, target))
         };
-        let peer = self.core.peers().all().into_iter().find(is_target);
-        let process = peer.as_ref().map_or(0, |it| it.process);
+        let peer = self.core.peers().all().into_iter().find(is_target).ok_or(RelayError::UnknownBroker)?;
+        let process = peer.process;
         let header = origin.encode(self.core.process());
-        let meter = peer.as_ref().map(|it| self.link.meter(&it.link)).unwrap_or_default();
-        let stream = match peer {
-            Some(peer) => tokio::select! {
-                stream = self.link.open_stream(Service::Relay, &peer.link, &header) => stream.map_err(unreachable)?,
-                () = self.core.rpc().departure(process) => return Err(RelayError::UnknownBroker),
-            },
-            None => self.open_without_link(target).await?,
+        let meter = self.link.meter(&peer.link);
+        let stream = tokio::select! {
+            stream = self.link.open_stream(Service::Relay, &peer.link, &header) => stream.map_err(unreachable)?,
+            () = self.core.rpc().departure(process) => return Err(RelayError::UnknownBroker),
         };
         let mut frame = Vec::with_capacity(connect.len() + 8);
         frame.put_u32(connect.len() as u32 + 4);
         frame.put_u32(connect.len() as u32);
         frame.put_slice(connect);
         Ok(Upstream { stream, meter, pending: frame, permit, rpc: self.core.rpc().clone(), process })
-    }
-
-    /// Connects to the Pulsar port of a broker of release 0.1. That release would not authorize the client.
-    async fn open_without_link(&self, target: &str) -> Result<Stream, RelayError> {
-        if self.core.access_changes().is_some() {
-            return Err(RelayError::UnknownBroker);
-        }
-        let member = self.core.peers().live_broker(authority(target)).await.map_err(unreachable)?;
-        let address = member.as_ref().and_then(|member| member.pulsar_url.strip_prefix("pulsar://"));
-        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.ok_or(RelayError::UnknownBroker)?));
-        let socket = socket.await.map_err(unreachable)?.map_err(unreachable)?;
-        socket.set_nodelay(true).map_err(unreachable)?;
-        Ok(Stream::Plain(socket))
     }
 }
 
@@ -161,7 +143,7 @@ pub(crate) struct Upstream {
     pub(crate) pending: Vec<u8>,
     permit: ConnectionPermit,
     rpc: Arc<Rpc>,
-    /// The other broker's process, or 0 if it has no link.
+    /// The other broker's process.
     process: u64,
 }
 

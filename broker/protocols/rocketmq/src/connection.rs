@@ -125,7 +125,6 @@ impl Connection<'_> {
         let mut login = WatchedLogin::new(core, credentials, self.peer.client.address()).await?;
         Code::ClientIdRequired.unless(!id.is_empty(), "the header x-mq-client-id is missing")?;
         let namespace = namespace?;
-        core.require_level(Level::QUEUES, "the RocketMQ protocol").await?;
         clients.retain(|(_, client)| !client.ended.is_cancelled());
         if clients.len() >= CLIENTS_MAX {
             // A client without calls is held only by this list and by its task.

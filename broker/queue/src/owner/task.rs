@@ -252,8 +252,7 @@ impl<'a> Task<'a> {
         self.maintain_at.max(last + core.config().idle_timeout())
     }
 
-    /// Ends a durable queue that is unused and has no deadline within the idle time. It stays if its attempts are
-    /// only in memory.
+    /// Ends a durable queue that is unused and has no deadline within the idle time.
     async fn try_release(&mut self) -> Result<Option<Idle>, QueueError> {
         let Some(end) = self.store.durable().map(|it| it.reader.peek_bounds().stable) else {
             return Ok(None);
@@ -264,10 +263,7 @@ impl<'a> Task<'a> {
         let idle_time = self.core.config().idle_timeout();
         let is_unused =
             self.consumers.is_empty() && self.deletions.is_empty() && self.now() >= self.used_at + idle_time;
-        if !is_unused
-            || !self.core.has_level(Level::EXTENDED_STATE)
-            || tokio::time::timeout(FLUSH_WAIT, self.writer.flush()).await.is_err()
-        {
+        if !is_unused || tokio::time::timeout(FLUSH_WAIT, self.writer.flush()).await.is_err() {
             return Ok(None);
         }
         let stats = self.stats().await?;

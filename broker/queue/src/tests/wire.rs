@@ -2,10 +2,10 @@
 
 use crate::link::{Call, Command, Delivered, Notice};
 use crate::{Outcome, QueueError};
-use geminga_broker_core::rpc::{Format, Wire, WithBody};
+use geminga_broker_core::rpc::{Wire, WithBody};
 
 fn parse<T: Wire>(frame: &'static [u8]) -> T {
-    T::parse(Format::default(), frame.into()).unwrap()
+    T::parse(frame.into()).unwrap()
 }
 
 #[test]

@@ -69,16 +69,12 @@ impl Membership for Path {
     fn vacated<'a>(&'a self, _: &'a str) -> BoxFuture<'a, ()> {
         if let Self::Leaving(at) = self { sleep_until(*at).boxed() } else { pending().boxed() }
     }
-
-    fn has_legacy_brokers(&self) -> bool {
-        *self == Self::Legacy
-    }
 }
 
 struct Network(Arc<Rpc>, Option<Mutex<Rng>>);
 
 impl StreamTransport for Network {
-    fn open<'a>(&'a self, service: Service, _: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
+    fn open<'a>(&'a self, _: Service, _: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
         let [(client, near), (far, server)] = [256; 2].map(duplex);
         let owner = self.0.clone();
         let [up, down, delay_s] = [300, 300, 20].map(|max| self.1.as_ref().map(|rng| rng.lock().below(max)));
@@ -97,7 +93,7 @@ impl StreamTransport for Network {
             sleep(Duration::from_secs(delay_s.unwrap_or(0))).await;
         };
         self.0.tasks.spawn("network", OnFailure::Log, async move {
-            tokio::join!(carry, owner.accept(service, header, Box::new(server)));
+            tokio::join!(carry, owner.accept(header, Box::new(server)));
         });
         ready(Ok(Box::new(client) as PeerStream)).boxed()
     }

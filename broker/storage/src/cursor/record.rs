@@ -39,10 +39,9 @@
 //!
 //! An unknown version or kind is an error and is never skipped, because skipping would at least lose acks.
 
-use super::ack_codec;
 use super::individual_acks::Holes;
 use super::state::{Acked, Batch, Delta};
-use super::transactions;
+use super::{ack_codec, transactions};
 use crate::codec::{self, DecodeError, Properties, Reader};
 use bytes::Bytes;
 use geminga_common::ids::{LedgerId, Position, TopicId};

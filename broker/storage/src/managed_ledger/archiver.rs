@@ -40,7 +40,7 @@ impl Archiver {
         let state = &writes.record.state;
         let version = writes.record.chain_version;
         let recorded = state.list.layout().upload.as_ref();
-        if let Some(pages) = state.list.plan_pages().filter(|_| (cx.deps.may_page)()) {
+        if let Some(pages) = state.list.plan_pages() {
             return Some(pages);
         }
         match std::mem::replace(&mut self.phase, Phase::Idle(version)) {

@@ -34,9 +34,12 @@ const PAGE_BYTES: usize = 5_000;
 /// The most tombstones and pages that a change of offload states writes.
 const OFFLOAD_OPS_MAX: usize = 120;
 
-fn rolls(deps: &Deps, state: &State, record_bytes: usize) -> Config {
-    let rolls = deps.config.rolls_at(if (deps.may_page)() { 0 } else { record_bytes });
-    Config { idle_close: rolls.idle_close.max(deps.config.idle_close_after(state.list.inline())), ..rolls }
+fn rolls(deps: &Deps, state: &State) -> Config {
+    let config = &*deps.config;
+    Config {
+        idle_close: config.idle_close.max(config.idle_close_after(state.list.inline())),
+        ..config.clone()
+    }
 }
 
 /// How long an offloaded object is kept after its ledger is removed from the topic, in ms.
@@ -122,7 +125,7 @@ impl CommittedRecord {
     pub(super) fn new(opened: Opened, deps: &Deps) -> Self {
         let Opened { state, revision, op_id } = opened;
         let record_bytes = record::encode(&state, 0).len();
-        let rolls = rolls(deps, &state, record_bytes);
+        let rolls = rolls(deps, &state);
         Self { state, revision, op_id, rolls, chain_version: 0, repairs: 0, record_bytes }
     }
 
@@ -218,7 +221,7 @@ impl CommittedRecord {
         let mut record_bytes = 0;
         if deletes {
             txn.ops.push(Op::delete(key.clone()));
-            if cx.topic.partition_index().is_none() && (deps.may_page)() {
+            if cx.topic.partition_index().is_none() {
                 txn.ops.push(Op::put(deps.keys.deleted_topic(&cx.topic), ""));
             }
         } else {
@@ -242,7 +245,7 @@ impl CommittedRecord {
         self.revision = committed.record;
         self.op_id = done.op_id;
         self.state.apply(&done.update.change);
-        self.rolls = rolls(deps, &self.state, done.record_bytes);
+        self.rolls = rolls(deps, &self.state);
         self.record_bytes = done.record_bytes;
         self.chain_version += 1;
         self.state.writer_epoch = deps.owner_epoch;

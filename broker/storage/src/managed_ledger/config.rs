@@ -46,11 +46,6 @@ impl Default for Config {
     }
 }
 
-/// The topic record size at which rollover limits start to grow, and the further record bytes after which
-/// they double again.
-const GROWTH: (usize, usize) = (400_000, 60_000);
-/// Maximum number of times that the rollover limits double.
-const DOUBLINGS_MAX: usize = 12;
 /// A ledger below this size is tiny.
 const TINY_BYTES: u64 = 64 << 10;
 /// How many times longer a topic with tiny ledgers may be idle.
@@ -68,24 +63,6 @@ impl Config {
         };
         let is_near = between(earlier.closed_ms, last.first_publish_ms) < longer;
         if is_tiny(earlier) && is_tiny(last) && is_near { longer } else { self.idle_close }
-    }
-
-    /// The rollover limits for a topic whose record is `record_bytes` long, while the cluster level allows no pages.
-    ///
-    /// The record lists all closed ledgers, and the metadata store limits its size. To keep a long-lived
-    /// topic below that limit, ledgers get larger, older and may idle longer as the record grows. About the
-    /// first 2,000 ledgers use the configured limits, the next 300 twice those, and so on.
-    #[must_use]
-    pub fn rolls_at(&self, record_bytes: usize) -> Self {
-        let doublings = (record_bytes.saturating_sub(GROWTH.0)).div_ceil(GROWTH.1).min(DOUBLINGS_MAX);
-        let by = 1_u32 << doublings;
-        Self {
-            roll_bytes: self.roll_bytes.saturating_mul(by.into()),
-            roll_entries: self.roll_entries.saturating_mul(by.into()),
-            roll_age: self.roll_age.saturating_mul(by),
-            idle_close: self.idle_close.saturating_mul(by),
-            ..self.clone()
-        }
     }
 }
 

@@ -48,8 +48,6 @@ pub struct Deps {
     /// Whether a change of the topic record may start now. While it returns false, the open ledger grows
     /// beyond its size limit instead of rolling over.
     pub may_change: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Whether the cluster level allows pages, resumable ledgers, and the tombstone of a deleted topic.
-    pub may_page: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Archive nodes, shared by all topics of the broker.
     pub node_cache: Arc<NodeCache>,
 }

@@ -154,7 +154,7 @@ async fn load(
 /// Resumes the open ledger, unless it is due to close anyway.
 async fn resume(deps: &Deps, open: &OpenTail, events: &Events) -> Result<Option<Resumed>, MetaError> {
     let age = Duration::from_millis(deps.clock.wall_ms().saturating_sub(open.created_ms));
-    if age >= deps.config.roll_age || deps.guard.is_empty() || !(deps.may_page)() {
+    if age >= deps.config.roll_age || deps.guard.is_empty() {
         return Ok(None);
     }
     deps.ledgers.resume(open.id, deps.ownership(), writer_events(events)).await

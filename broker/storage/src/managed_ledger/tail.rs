@@ -195,7 +195,7 @@ impl Tail {
         state: &State,
         id: LedgerId,
     ) -> Result<CreatePlan, CreateError> {
-        let resumable = ((cx.deps.may_page)() && !cx.deps.guard.is_empty()).then(|| cx.deps.ownership());
+        let resumable = (!cx.deps.guard.is_empty()).then(|| cx.deps.ownership());
         let plan =
             cx.deps.ledgers.plan_create_with(id, cx.attributes(state), self.next_target(cx), resumable);
         if let Err(error) = &plan

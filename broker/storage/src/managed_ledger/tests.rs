@@ -6,7 +6,6 @@ mod offloaded;
 mod ownership;
 mod paged_history;
 mod publish_time;
-mod record_size;
 mod shared_objects;
 mod trim;
 

@@ -34,7 +34,11 @@ impl Cluster {
             return Ok(());
         }
         self.write(vec![Op::put(member, "record"), Op::put(announcement, level.encode())]).await;
-        confirm(&self.store, &self.keys).await
+        match confirm(&self.store, &self.keys).await {
+            // Earlier releases run at any level up to their own.
+            Err(LevelError::TooLow(_)) => Ok(()),
+            result => result,
+        }
     }
 
     async fn survey(&self) -> Survey {
@@ -140,4 +144,20 @@ async fn a_node_refuses_a_level_that_is_too_high_or_unreadable() {
         cluster.write(vec![Op::put(cluster.keys.cluster_level(), value)]).await;
         assert_eq!(cluster.start("b1", CURRENT).await.unwrap_err().code(), code);
     }
+}
+
+#[tokio::test]
+async fn only_running_nodes_block_the_minimum_level() {
+    let cluster = Cluster::new();
+    assert_eq!(check(&cluster.store, &cluster.keys).await, Ok(()), "empty metadata has no level");
+    cluster.start("b1", Level(6)).await.unwrap();
+    cluster.start("h:1", Level(6)).await.unwrap();
+    assert_eq!(check(&cluster.store, &cluster.keys).await, Err(LevelError::TooLow(Level(0))));
+    let survey = cluster.survey().await;
+    assert_eq!(survey.target(), Level::MINIMUM);
+    assert_eq!(cluster.raise(&survey, Level::MINIMUM).await, Raise::Blocked);
+    cluster.write(vec![Op::delete(cluster.keys.live_broker("h:1"))]).await;
+    assert_eq!(cluster.raise(&cluster.survey().await, Level::MINIMUM).await, Raise::Raised);
+    assert_eq!(check(&cluster.store, &cluster.keys).await, Ok(()));
+    assert_eq!(cluster.raise(&cluster.survey().await, CURRENT).await, Raise::Blocked);
 }

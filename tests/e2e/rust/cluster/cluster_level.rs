@@ -36,11 +36,10 @@ fn the_level_is_raised_only_when_all_nodes_support_it_and_older_nodes_are_refuse
     let is_current = format!("is at level {current}.");
     expect(&cluster, &[], true, &[&is_current, &format!("bookie-0 running {current}"), "broker 127.0.0.1:"])?;
 
-    // Without the cluster level's metadata key, a cluster is at level 0. A stopped bookie still counts with
-    // the level that it supported when it last ran.
-    write(Op::delete(keys.cluster_level()))?;
+    // A stopped bookie still counts with the level that it supported when it last ran.
+    write(Op::put(keys.cluster_level(), Level::MINIMUM.encode()))?;
     cluster.stop("bookie-1")?;
-    expect(&cluster, &[], true, &["is at level 0.", &format!("bookie-1 stopped {current}"), "--raise"])?;
+    expect(&cluster, &[], true, &["is at level 7.", &format!("bookie-1 stopped {current}"), "--raise"])?;
 
     // Imitate a downgraded bookie: it rewrites its record but not its supported level, so it counts as level
     // 0.
@@ -50,7 +49,7 @@ fn the_level_is_raised_only_when_all_nodes_support_it_and_older_nodes_are_refuse
     expect(&cluster, &["--raise"], false, &["GM-1004", "blocked by bookie bookie-1."])?;
 
     cluster.start()?;
-    expect(&cluster, &[], true, &["is at level 0."])?;
+    expect(&cluster, &[], true, &["is at level 7."])?;
     expect(&cluster, &["--raise"], true, &["Raised", &is_current])?;
     expect(&cluster, &["--raise"], true, &[&is_current])?;
 

@@ -34,7 +34,7 @@ fn cluster_level(dir: &Path, flags: &[&str]) -> Result<String> {
 }
 
 #[test]
-fn new_data_is_at_the_current_level_and_old_data_stays_at_its_own_until_raised() -> Result<()> {
+fn new_data_is_at_the_current_level_and_old_data_rises_to_the_minimum() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let key = Keys::new("standalone").cluster_level();
     let is_current = format!("is at level {}.", Level::SUPPORTED);
@@ -43,7 +43,7 @@ fn new_data_is_at_the_current_level_and_old_data_stays_at_its_own_until_raised()
 
     write(dir.path(), Op::delete(&key))?;
     Standalone::start(dir.path(), &[])?.terminate()?;
-    says(&cluster_level(dir.path(), &[])?, &["is at level 0."])?;
+    says(&cluster_level(dir.path(), &[])?, &["is at level 7."])?;
     says(&cluster_level(dir.path(), &["--raise"])?, &["Raised", &is_current])?;
 
     write(dir.path(), Op::put(key, Level(Level::SUPPORTED.0 + 1).encode()))?;

@@ -39,16 +39,16 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(super) async fn backups(rest: &Rest) -> RestResult<Backups<'_>> {
-    rest.backend.0.backups().await.map_err(failure)
+pub(super) fn backups(rest: &Rest) -> Backups<'_> {
+    rest.backend.0.backups()
 }
 
 async fn hold(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {
-    answer(backups(rest).await?.hold(number(req.param("id"))?, head(req)?).await)
+    answer(backups(rest).hold(number(req.param("id"))?, head(req)?).await)
 }
 
 async fn release(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {
-    answer(backups(rest).await?.release(number(req.param("id"))?).await)
+    answer(backups(rest).release(number(req.param("id"))?).await)
 }
 
 fn bundle_of(req: &Request, namespace: &NamespaceName) -> RestResult<Bundle> {
@@ -58,32 +58,32 @@ fn bundle_of(req: &Request, namespace: &NamespaceName) -> RestResult<Bundle> {
 }
 
 async fn close_ledgers(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResult<Sealed> {
-    answer(backups(rest).await?.close_ledgers(number(req.param("id"))?, &bundle_of(req, namespace)?).await)
+    answer(backups(rest).close_ledgers(number(req.param("id"))?, &bundle_of(req, namespace)?).await)
 }
 
 async fn round(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResult<Sealed> {
     let bundle = bundle_of(req, namespace)?;
     let id = number(req.param("id"))?;
     match req.param("round") {
-        "positions" => answer(backups(rest).await?.positions(id, &bundle).await),
-        "commits" => answer(backups(rest).await?.commits(id, &bundle).await),
-        _ => answer(backups(rest).await?.ends(id, &bundle, &head(req)?).await),
+        "positions" => answer(backups(rest).positions(id, &bundle).await),
+        "commits" => answer(backups(rest).commits(id, &bundle).await),
+        _ => answer(backups(rest).ends(id, &bundle, &head(req)?).await),
     }
 }
 
 async fn cluster(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {
-    answer(backups(rest).await?.cluster(req.query(SCOPE).unwrap_or_default()).await)
+    answer(backups(rest).cluster(req.query(SCOPE).unwrap_or_default()).await)
 }
 
 async fn catalog(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResult<Sealed> {
-    answer(backups(rest).await?.catalog(namespace, req.flag(ALL)).await)
+    answer(backups(rest).catalog(namespace, req.flag(ALL)).await)
 }
 
 async fn chunk(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Sealed> {
-    let (chunk, body) = backups(rest).await?.chunk(topic, head(req)?).await.map_err(failure)?;
+    let (chunk, body) = backups(rest).chunk(topic, head(req)?).await.map_err(failure)?;
     Ok(Sealed(Body::new(body.into()).seal("", &chunk)))
 }
 
 async fn protect(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {
-    answer(backups(rest).await?.protect(number(req.param("id"))?, &head(req)?).await)
+    answer(backups(rest).protect(number(req.param("id"))?, &head(req)?).await)
 }

@@ -44,26 +44,26 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn restore<'a>(rest: &'a Rest, name: &'a NamespaceName) -> RestResult<Restore<'a>> {
-    rest.backend.0.restore(name).await.map_err(failure)
+fn restore<'a>(rest: &'a Rest, name: &'a NamespaceName) -> Restore<'a> {
+    rest.backend.0.restore(name)
 }
 
 async fn cluster(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {
     let (request, _) = Parts::of(rest, req).next().await?;
-    answer(backups(rest).await?.restore_cluster(&request).await)
+    answer(backups(rest).restore_cluster(&request).await)
 }
 
 async fn unfinished(rest: &Rest, _: &Request, (): &()) -> RestResult<Sealed> {
-    answer(backups(rest).await?.unfinished_restores().await)
+    answer(backups(rest).unfinished_restores().await)
 }
 
 async fn status(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Sealed> {
-    answer(restore(rest, name).await?.status().await)
+    answer(restore(rest, name).status().await)
 }
 
 async fn begin(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Sealed> {
     let (request, _) = Parts::of(rest, req).next::<RestoreNamespace>().await?;
-    let restore = restore(rest, name).await?;
+    let restore = restore(rest, name);
     for policy in restore.persistence(&request).map_err(failure)? {
         check_persistence(rest, name, Some(&policy)).await.map_err(|error| {
             let advice =
@@ -80,17 +80,17 @@ async fn begin(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<S
 
 async fn finish(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Sealed> {
     let (request, _) = Parts::of(rest, req).next().await?;
-    answer(restore(rest, name).await?.finish(&request).await)
+    answer(restore(rest, name).finish(&request).await)
 }
 
 async fn cancel(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Sealed> {
-    answer(restore(rest, name).await?.cancel().await)
+    answer(restore(rest, name).cancel().await)
 }
 
 async fn topic(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Sealed> {
     let (image, _) = Parts::of(rest, req).next().await?;
     let origin = req.query(ORIGIN).unwrap_or_default();
-    answer(restore(rest, topic.namespace()).await?.topic(origin, topic, image).await)
+    answer(restore(rest, topic.namespace()).topic(origin, topic, image).await)
 }
 
 /// The first part has a view if the others hold the entries of that.
@@ -98,8 +98,7 @@ async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Sea
     let origin = req.query(ORIGIN).unwrap_or_default();
     let mut parts = Parts::of(rest, req);
     let (outline, _) = parts.next::<TopicImage>().await?;
-    let upload =
-        restore(rest, topic.namespace()).await?.upload(origin, topic, outline).await.map_err(failure)?;
+    let upload = restore(rest, topic.namespace()).upload(origin, topic, outline).await.map_err(failure)?;
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let receive = async {
         loop {

@@ -45,8 +45,7 @@ pub(super) fn is_admin(rest: &Rest, tenant: &TenantName) -> bool {
 }
 
 pub(super) async fn check_admin(rest: &Rest, tenant: &TenantName) -> RestResult<()> {
-    rest.session.check(Permission::TenantAdmin, &Resource::Tenant(tenant.clone())).map_err(refused)?;
-    crate::resources::require_level(rest, Level::ACCESS_CONTROL, "the management API").await
+    rest.session.check(Permission::TenantAdmin, &Resource::Tenant(tenant.clone())).map_err(refused)
 }
 
 /// The namespace of a virtual host, which need not exist.

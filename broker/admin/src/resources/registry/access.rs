@@ -73,11 +73,6 @@ impl Registry {
     }
 }
 
-/// Older brokers would leave the subjects behind when they delete a namespace.
-pub(super) async fn require_level(rest: &Rest) -> RestResult<()> {
-    crate::resources::require_level(rest, Level::EXTENDED_STATE, "the schema registry").await
-}
-
 /// The subject in the path.
 pub(super) fn subject(req: &Request) -> RestResult<String> {
     let name = percent_decode(req.param("subject")).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! The compatibility level and the mode, of the namespace or of one subject.
 
-use super::access::{Registry, require_level, subject};
+use super::access::{Registry, subject};
 use super::bodies::{Answer, object};
 use super::errors::{INVALID_LEVEL, INVALID_MODE, NO_LEVEL, NO_MODE, coded};
 use super::{ADMINISTRATOR, CLIENT, path};
@@ -64,7 +64,6 @@ async fn change(
     edit: &(dyn Fn(&mut Settings) + Sync),
 ) -> RestResult<Settings> {
     let name = req.has_param("subject").then(|| subject(req)).transpose()?;
-    require_level(rest).await?;
     Ok(settings::configure(&registry.subjects, name.as_deref(), req.flag(FORCE), edit).await?)
 }
 

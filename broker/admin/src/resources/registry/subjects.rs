@@ -1,6 +1,6 @@
 //! Subjects and their versions.
 
-use super::access::{Registry, require_level, selector, subject};
+use super::access::{Registry, selector, subject};
 use super::bodies::{self, Answer, DELETED, FORMAT, PAGE, PREFIX, describe_version, page};
 use super::{ADMINISTRATOR, CLIENT, path};
 use crate::query::Query;
@@ -113,7 +113,6 @@ async fn register(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     let name = subject(req)?;
     let (schema, imported) = bodies::schema(rest, req, registry).await?;
     registry.check(rest, &name, true)?;
-    require_level(rest).await?;
     registry.join(rest, &name).await?;
     let version = registration::register(&registry.subjects, &name, schema, imported).await?;
     registry.join(rest, &name).await?;

@@ -70,11 +70,10 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
         require_no_brokers(&**meta, &keys).await?;
     }
     cluster_level::initialize(&**meta, &keys).await?;
-    let has_state = |topic: &Topic| topic.restored.is_some() || !topic.state.side_objects.is_empty();
-    let is_extended = target.stores.len() > 1 || plan.topics.iter().any(|it| !it.attached && has_state(it));
-    if is_extended && cluster_level::read(&**meta, &keys).await? < Level::EXTENDED_STATE {
-        return Err(RebuildError::LevelTooLow);
+    if *alone {
+        cluster_level::raise_standalone(&**meta, &keys).await?;
     }
+    cluster_level::check(&**meta, &keys).await?;
     if let Some((ledger, topic)) = plan.highest {
         raise(&**meta, &keys, ledger, topic).await?;
     }
@@ -147,9 +146,7 @@ async fn prepare_objects(target: &Target, keys: &Keys, topic: &mut Topic) -> Res
             .await?;
     }
     let uploader = Uploader { cluster: &target.cluster, stores: &target.stores, clock: &*target.clock };
-    if topic.state.list.plan_pages().is_some()
-        && cluster_level::read(&*target.meta, keys).await? >= Level::EXTENDED_STATE
-    {
+    if topic.state.list.plan_pages().is_some() {
         // No ledger is on bookies, so no page remains.
         uploader.archive(&mut topic.state).await?;
     }

@@ -49,9 +49,6 @@ pub enum RebuildError {
     /// The cluster level cannot be read.
     #[error(transparent)]
     Level(#[from] LevelError),
-    /// The metadata belongs to a cluster whose nodes may not understand the rebuilt topics.
-    #[error("the rebuild needs cluster level 7. Run `geminga admin cluster-level --raise`")]
-    LevelTooLow,
     /// The state of a topic cannot be uploaded.
     #[error("cannot write a topic's state to the object store: {0}")]
     Upload(#[from] ObjectError),
@@ -81,7 +78,6 @@ impl Coded for RebuildError {
             RebuildError::Running(_) => Code::CLUSTER_RUNNING,
             RebuildError::Namespace(..) | RebuildError::Counter(..) => Code::RECORD_UNREADABLE,
             RebuildError::Level(error) => error.code(),
-            RebuildError::LevelTooLow => Code::PRECONDITION_FAILED,
             RebuildError::Upload(error) => error.code(),
             RebuildError::Contended(_) => Code::METADATA_UNKNOWN,
         }

@@ -20,8 +20,7 @@ use geminga_offload::key::{self, ParsedKey};
 use geminga_offload::small;
 use geminga_offload::state::{ObjectRef, OffloadState};
 use geminga_offload::verify::{self, ObjectError};
-use geminga_offload::writer::LedgerTotals;
-use geminga_offload::writer::ObjectLayout;
+use geminga_offload::writer::{LedgerTotals, ObjectLayout};
 
 /// An offloaded ledger that was found in an object of the bucket.
 #[derive(Clone, Debug)]

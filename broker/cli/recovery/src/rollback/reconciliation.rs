@@ -68,7 +68,7 @@ impl Reconciliation<'_> {
         let context = Context {
             of: self,
             inventory: Inventory::take(self.meta, self.cluster, self.stores, self.locator).await?,
-            may_page: cluster_level::read(self.meta, &keys).await? >= Level::EXTENDED_STATE,
+            may_page: cluster_level::read(self.meta, &keys).await? >= Level::MINIMUM,
             keys,
         };
         let mut report = Report { adopted: context.inventory.adopted.clone(), ..Report::default() };

@@ -49,8 +49,8 @@ impl<'a> Brokers<'a> {
         &self.members
     }
 
-    /// Reads the directory, and chooses the brokers to watch. Without `has_reports`, no others are pinged.
-    pub(super) fn read_members(&mut self, has_reports: bool) {
+    /// Reads the directory, and chooses the brokers to watch.
+    pub(super) fn read_members(&mut self) {
         let mut all: Vec<_> =
             self.assigner.peers.all().into_iter().map(|it| (Node::from(&*it), it)).collect();
         self.members = all.iter().map(|(node, _)| node.clone()).collect();
@@ -63,7 +63,7 @@ impl<'a> Brokers<'a> {
             // A broker that registers again has a new lease.
             probe.lease.take_if(|_| !self.members.contains(node));
             let has_restarted = all.iter().any(|(it, _)| it.name == node.name && it != node);
-            probe.is_watched || (has_reports && probe.is_unreachable() && !has_restarted)
+            probe.is_watched || (probe.is_unreachable() && !has_restarted)
         });
         watched.iter().for_each(|(node, peer)| start(&mut self.probes, self.assigner, node, peer, true));
         self.peers = all.into_iter().collect();

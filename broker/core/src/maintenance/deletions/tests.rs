@@ -201,23 +201,6 @@ async fn an_offline_tool_adopts_the_state_under_a_tombstone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn below_level_7_the_epoch_counters_stay() {
-    let (mut cluster, first) = emptied().await;
-    write(&first, vec![Op::put(keys().cluster_level(), "6")]).await;
-    cluster.crash(&first).await;
-    let broker = cluster.add_broker().await;
-    catalog(&broker).delete_namespace(&name()).await.unwrap();
-    assert_eq!((fill(&broker).await, catalog(&broker).policies(&name()).unwrap().incarnation), (2, None));
-    delete_topic(&broker).await;
-    catalog(&broker).delete_namespace(&name()).await.unwrap();
-    maintain(&broker).await;
-    assert_eq!(stored(&broker).await, "bd");
-    write(&broker, vec![Op::put(keys().cluster_level(), "7")]).await;
-    elapse(60_000).await;
-    assert_eq!((stored(&broker).await.as_str(), fill(&broker).await), ("", 3));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_lifetime_ends_even_if_the_cache_misses_the_deletion() {
     let (_cluster, broker) = emptied().await;
     let lifetime = || catalog(&broker).incarnations().lifetime(&name());

@@ -11,7 +11,7 @@ struct DirectLink(Arc<Rpc>);
 
 impl PeerLink for DirectLink {
     fn call<'a>(&'a self, service: Service, _: &'a str, request: Bytes, _: Duration) -> Transfer<'a, Bytes> {
-        Box::pin(async move { self.0.answer(service, request).await.ok_or(CallError::Refused) })
+        Box::pin(async move { self.0.answer(request).await.ok_or(CallError::Refused) })
     }
 }
 

@@ -87,8 +87,7 @@ impl Job {
                 writer.push(&entry, last_batch_index).await.map_err(failed)?;
             }
         }
-        let may_abridge = self.context.level.allows(Level::EXTENDED_STATE);
-        let (ledger, index) = writer.finish(may_abridge).await.map_err(failed)?;
+        let (ledger, index) = writer.finish().await.map_err(failed)?;
         Ok(Compacted { ledger, index, removed: rewrite.removed })
     }
 

@@ -52,8 +52,7 @@ pub(super) async fn load_spans(topic: &mut TopicState) {
 
 /// The view, if it predates cluster level 7 and must be written again to shorten the topic record.
 fn oversized(topic: &TopicState) -> Option<&CompactedView> {
-    let view = topic.compacted.as_deref().filter(|view| view.summary.is_oversized())?;
-    topic.context.level.allows(Level::EXTENDED_STATE).then_some(view)
+    topic.compacted.as_deref().filter(|view| view.summary.is_oversized())
 }
 
 enum Phase {

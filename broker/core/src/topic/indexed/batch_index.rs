@@ -167,7 +167,7 @@ pub(in crate::topic) fn rebuilt(
     let positions = [end, since, truncated].iter().flat_map(|at| [at.ledger.0, at.entry.0]).collect();
     let snapshot =
         Snapshot { version: VERSION, positions, first_index, has_forgotten: true, ..Snapshot::default() };
-    let mut changes = times.take_changes(LedgerId(0), true);
+    let mut changes = times.take_changes(LedgerId(0));
     changes.retain(|(_, value)| !value.is_empty());
     changes.push((AttachmentKey::BatchIndex, snapshot.encode_to_vec().into()));
     changes
@@ -309,8 +309,7 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
         has_forgotten: index.producers.has_forgotten,
     };
     // The snapshot comes last, because a crash may keep only the first changes.
-    let is_extended = topic.context.level.allows(Level::EXTENDED_STATE);
-    let mut changes = index.times.take_changes(topic.log.first_position().ledger, is_extended);
+    let mut changes = index.times.take_changes(topic.log.first_position().ledger);
     changes.push((AttachmentKey::BatchIndex, snapshot.encode_to_vec().into()));
     let done = move |result: Result<(), _>| {
         resume.try_run(move |(), topic| {

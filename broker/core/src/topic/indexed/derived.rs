@@ -38,7 +38,6 @@ impl DerivedState {
     }
 
     /// Queues changes at once, in order, and completes when they are durable. A crash may keep any prefix of them.
-    /// Below cluster level 7, no row may exceed [`crate::table::ROW_BYTES_MAX`].
     /// After an error the topic ends.
     pub fn write(
         &self,

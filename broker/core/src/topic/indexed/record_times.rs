@@ -180,29 +180,28 @@ impl RecordTimes {
         }
     }
 
-    /// The attachment of a ledger. `is_extended` selects version 2.
-    pub(in crate::topic) fn encode(&self, ledger: LedgerId, is_extended: bool) -> Bytes {
-        let mut stored = vec![1 + u8::from(is_extended)];
+    /// The attachment of a ledger.
+    pub(in crate::topic) fn encode(&self, ledger: LedgerId) -> Bytes {
+        let mut stored = vec![2];
         for (at, it) in self.blocks.range(start_of(ledger)..start_of(ledger.next())) {
             let words =
                 [at.entry.0, it.highest, it.lowest, it.disorder, it.weight << 1 | u64::from(it.is_merged)];
-            stored
-                .extend(words[..if is_extended { 5 } else { 2 }].iter().flat_map(|word| word.to_be_bytes()));
+            stored.extend(words.iter().flat_map(|word| word.to_be_bytes()));
         }
         if stored.len() > 1 { stored.into() } else { Bytes::new() }
     }
 
     /// Forgets the ledgers before `first`, and returns the attachments that have changed. A crash may keep any
     /// prefix of them: a merged block comes before the removal of its parts.
-    pub(super) fn take_changes(&mut self, first: LedgerId, is_extended: bool) -> Vec<(AttachmentKey, Bytes)> {
+    pub(super) fn take_changes(&mut self, first: LedgerId) -> Vec<(AttachmentKey, Bytes)> {
         let kept = self.blocks.split_off(&self.block_start(start_of(first)));
         self.changed.extend(std::mem::replace(&mut self.blocks, kept).into_keys().map(|at| at.ledger));
-        if is_extended && self.blocks.len() > self.merged_to.max(3 * BLOCKS) + BLOCKS {
+        if self.blocks.len() > self.merged_to.max(3 * BLOCKS) + BLOCKS {
             self.merge();
             self.merged_to = self.blocks.len();
         }
         let changed = std::mem::take(&mut self.changed).into_iter();
-        changed.map(|ledger| (AttachmentKey::RecordTimes(ledger), self.encode(ledger, is_extended))).collect()
+        changed.map(|ledger| (AttachmentKey::RecordTimes(ledger), self.encode(ledger))).collect()
     }
 }
 
@@ -248,7 +247,7 @@ mod tests {
                     times.add(*at, *ms..=*ms, |from| (at.entry.0 - from.entry.0) << 18);
                 }
                 let first = end / 8;
-                for change in times.take_changes(entries[first].0.ledger, end > 500) {
+                for change in times.take_changes(entries[first].0.ledger) {
                     apply(&mut stored, change);
                     if end > 100 {
                         assert_finds(&stored, &entries[first..end - 100], rng.below(end as u64 + jitter));
@@ -267,7 +266,7 @@ mod tests {
         for ledger in 0..100_000 {
             let ms = ledger * 1000 + rng.below(5000);
             times.add(start_of(LedgerId(ledger)), ms..=ms, |_| 0);
-            times.take_changes(LedgerId(0), true).into_iter().for_each(|change| apply(&mut stored, change));
+            times.take_changes(LedgerId(0)).into_iter().for_each(|change| apply(&mut stored, change));
             assert!(stored.len() <= 4 * BLOCKS);
         }
     }
@@ -277,9 +276,10 @@ mod tests {
         let mut times = RecordTimes::default();
         times.add(Position::new(LedgerId(3), EntryId(2)), 258..=258, |_| 0);
         times.add(Position::new(LedgerId(3), EntryId(3)), 250..=250, |_| 1);
-        assert_eq!(times.encode(LedgerId(3), false), [1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 1, 2][..]);
+        let version_1 = decode(&[1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 1, 2]).unwrap();
+        assert!(matches!(version_1[..], [(EntryId(2), Block { highest: 258, .. })]));
         let golden = [vec![2], [2, 258, 250, 8, 0x40_0002].map(u64::to_be_bytes).concat()].concat();
-        assert_eq!(times.encode(LedgerId(3), true), golden);
+        assert_eq!(times.encode(LedgerId(3)), golden);
         assert!((2..golden.len()).all(|end| decode(&golden[..end]).is_none()));
     }
 }

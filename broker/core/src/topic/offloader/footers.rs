@@ -85,6 +85,6 @@ impl<S: Source> Source for IndexingReader<S> {
 
     fn record_times(&self) -> Bytes {
         let index = self.index.lock();
-        if index.has_own_times { index.times.encode(index.ledger, true) } else { Bytes::new() }
+        if index.has_own_times { index.times.encode(index.ledger) } else { Bytes::new() }
     }
 }

@@ -456,10 +456,7 @@ impl Offloader {
 
 /// Why the ledgers up to `last` cannot be uploaded yet.
 fn obstacle(topic: &TopicState, last: LedgerId) -> Option<&'static str> {
-    let store = topic.context.tier.as_ref()?.store_of(topic.name.tenant().as_str());
-    if store != StoreName::DEFAULT && !topic.context.level.allows(Level::EXTENDED_STATE) {
-        return Some("the tenant's store needs cluster level 7; run `geminga admin cluster-level --raise`");
-    }
+    topic.context.tier.as_ref()?;
     // An object must say which of its entries are aborted.
     let stable = topic.stable_end();
     (stable < topic.log.end() && stable.ledger <= last).then_some("waiting for an open transaction to end")

@@ -72,7 +72,7 @@ impl SideObjects {
         let rules = topic.policies.offload;
         let wants_view = topic.compacted.is_some()
             && (self.is_requested || rules.bytes_max.or(rules.age_max_ms).is_some());
-        let ledger = topic.log.ledgers().filter(|_| topic.context.level.allows(Level::EXTENDED_STATE))?;
+        let ledger = topic.log.ledgers()?;
         if !wants_view && !self.had_ledgers && ledger.side_objects().is_empty() && !ledger.uses_store() {
             return None;
         }
@@ -134,7 +134,7 @@ impl Copier {
     pub(super) fn new(topic: &mut TopicState) -> Option<Self> {
         let context = topic.context.clone();
         let id = topic.log.topic_id();
-        let tier = context.tier.clone().filter(|_| context.level.allows(Level::EXTENDED_STATE))?;
+        let tier = context.tier.clone()?;
         let epoch = OwnerEpoch(topic.log.ledgers()?.owner_epoch());
         let latest_store = topic.log.ledgers()?.latest_store().unwrap_or_default();
         Some(Self {

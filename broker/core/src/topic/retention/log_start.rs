@@ -194,7 +194,7 @@ impl StartMover {
         subs: &Subscriptions,
         resume: Resume<super::Retention>,
     ) {
-        self.is_working = topic.start != start && topic.context.level.allows(Level::EXTENDED_STATE);
+        self.is_working = topic.start != start;
         if self.is_working {
             let done = move |result: Result<(), WriteError>| {
                 resume.try_run(move |retention, topic| {
@@ -209,8 +209,6 @@ impl StartMover {
             };
             let change = (AttachmentKey::LogStart, start.encode());
             subs.cursor_log().attach_all(topic.log.topic_id(), [change], Box::new(done));
-        } else {
-            topic.start = start;
         }
     }
 }

@@ -185,7 +185,7 @@ pub(in crate::topic) fn set_properties(
         return reply.send(Err(error));
     }
     let Some(sub) = subs.by_name.get_mut(&name) else { return reply.send(Err(not_found(&name))) };
-    let changes_filter = match filtering::prepare_change(sub, topic, &mut properties) {
+    let changes_filter = match filtering::prepare_change(sub, &mut properties) {
         Ok(changes) => changes,
         Err(error) => return reply.send(Err(error)),
     };

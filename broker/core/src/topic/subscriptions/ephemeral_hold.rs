@@ -54,7 +54,7 @@ impl EphemeralHold {
         }
         self.queues.retain(|name| subs.get(name).is_some_and(|sub| sub.work.is_some()));
         let is_needed = self.until.is_some() || !self.queues.is_empty();
-        if is_needed != self.is_stored && topic.context.level.allows(Level::EXTENDED_STATE) {
+        if is_needed != self.is_stored {
             self.is_stored = is_needed;
             let value = Bytes::from_static(if is_needed { &[1] } else { &[] });
             cursors.attach_all(topic.log.topic_id(), [(AttachmentKey::EphemeralHold, value)], Box::new(drop));

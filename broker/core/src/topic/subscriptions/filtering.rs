@@ -232,7 +232,7 @@ pub(super) fn evaluate_selectors<'a>(
 /// Checks that a subscription may get these properties now, and completes them. Returns whether its filters change.
 pub(super) fn prepare_change(
     sub: &Subscription,
-    topic: &TopicState,
+
     properties: &mut BTreeMap<String, String>,
 ) -> Result<bool, TopicError> {
     let [old_filter, old_selector] = texts(&sub.properties);
@@ -246,7 +246,7 @@ pub(super) fn prepare_change(
     Filtering::of(properties)?;
     let problem = if sub.fenced {
         return Err(TopicError::NotReady);
-    } else if keeps_filter && topic.context.level.allows(Level::EXTENDED_STATE) {
+    } else if keeps_filter {
         return earlier_selectors::add_current(sub, properties).map(|()| true);
     } else if !sub.consumers.is_empty() {
         "the subscription has consumers. Close them first"

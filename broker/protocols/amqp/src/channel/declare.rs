@@ -49,7 +49,7 @@ pub(super) async fn exchange_method(cx: &mut Context<'_>, method: exchange::AMQP
             if it.passive {
                 cx.read(|topology| topology.exchange(it.exchange.as_str()).map(drop)).await?;
             } else {
-                let exchange = new_exchange(cx, &it).await?;
+                let exchange = new_exchange(&it)?;
                 cx.change(Request::DeclareExchange(exchange)).await?;
             }
             (it.nowait, DeclareOk(exchange::DeclareOk {}))
@@ -74,7 +74,7 @@ pub(super) async fn exchange_method(cx: &mut Context<'_>, method: exchange::AMQP
     Ok((!nowait).then_some(AMQPClass::Exchange(reply)))
 }
 
-async fn new_exchange(cx: &Context<'_>, declare: &exchange::Declare) -> Result<Exchange, Exception> {
+fn new_exchange(declare: &exchange::Declare) -> Result<Exchange, Exception> {
     let given = Exchange {
         name: declare.exchange.to_string(),
         durable: declare.durable,
@@ -83,7 +83,7 @@ async fn new_exchange(cx: &Context<'_>, declare: &exchange::Declare) -> Result<E
         arguments: arguments(&declare.arguments)?,
         ..Exchange::default()
     };
-    declarations::new_exchange(cx.core, declare.kind.as_str(), given).await
+    declarations::new_exchange(declare.kind.as_str(), given)
 }
 
 /// Deleting and unbinding succeed if the queue does not exist.

@@ -60,7 +60,7 @@ impl Publisher {
                 out.content(self.channel, message.properties, message.body);
             }
         }
-        let without_bcc = published.has_headers.then(message).and_then(|message| hide_bcc(cx.core, &message));
+        let without_bcc = published.has_headers.then(message).and_then(|message| hide_bcc(&message));
         let payload = without_bcc.unwrap_or(published.payload);
         for target in self.targets.queues.drain(..) {
             self.confirms.add_copy(cx.writer.blocked(cx.handle(&target).publish(payload.clone())).await?);

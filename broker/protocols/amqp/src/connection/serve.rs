@@ -146,7 +146,6 @@ async fn admit(
     let mut access = Access::new(login.watched.session().clone(), namespace.clone(), login.user.clone());
     access.refresh()?;
     core.catalog().live_policies(&namespace).map_err(|_| missing())?;
-    core.require_level(Level::QUEUES, "the AMQP protocol").await?;
     let peer: Arc<dyn Client> = Arc::new(Peer(core.next_id(), address.to_owned()));
     let quota = login.watched.session().admit(namespace.tenant(), &peer).await?;
     Ok((namespace, access, quota))

@@ -3,7 +3,7 @@
 //! | Bytes | Field of a message (big endian) |
 //! |---|---|
 //! | 1 | version: 1 |
-//! | 1 | flags: 1 for a dead letter; 2 if it has `BCC` keys, from cluster level 7 on |
+//! | 1 | flags: 1 for a dead letter; 2 if it has `BCC` keys |
 //! | 4 | index within the entry |
 //! | 8 | time of arrival, in milliseconds since 1970 |
 //! | 1 + n | exchange |

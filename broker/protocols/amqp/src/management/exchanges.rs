@@ -60,7 +60,7 @@ impl Exchanges<'_> {
             arguments: arguments(body)?,
             ..Exchange::default()
         };
-        let exchange = new_exchange(&self.0.core, body["type"].as_str().unwrap_or_default(), given).await?;
+        let exchange = new_exchange(body["type"].as_str().unwrap_or_default(), given)?;
         self.0.change(Request::DeclareExchange(exchange)).await
     }
 

@@ -127,7 +127,7 @@ impl Messages<'_> {
             self.0.vhost.topology.read(|it| find_targets(it, &mut self.0.access, &message, &mut targets)),
         )
         .await?;
-        let payload = hide_bcc(&self.0.core, &message).unwrap_or_else(|| message.encode());
+        let payload = hide_bcc(&message).unwrap_or_else(|| message.encode());
         let is_routed = !targets.is_empty();
         self.0.vhost.metrics.received.increment();
         let store = async {

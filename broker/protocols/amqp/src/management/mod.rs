@@ -163,7 +163,6 @@ impl AmqpServer {
         let mut access = Access::new(session.clone(), namespace.clone(), user);
         access.refresh()?;
         core.catalog().live_policies(namespace).map_err(|_| Exception::not_found("virtual host", &name))?;
-        core.require_level(Level::EXTENDED_STATE, "the management API").await?;
         Ok(Management { core, session: session.clone(), vhost: self.0.open(namespace), access, name })
     }
 }

@@ -27,20 +27,6 @@ const COMPARED: [&str; 12] = [
     "x-queue-type",
     "x-single-active-consumer",
 ];
-/// Brokers below cluster level 7 refuse these. All but the first two are hints for RabbitMQ's placement and tuning,
-/// which have no effect.
-const SINCE_LEVEL_7: [&str; 10] = [
-    "x-consumer-timeout",
-    "x-max-age",
-    "x-initial-cluster-size",
-    "x-max-in-memory-bytes",
-    "x-max-in-memory-length",
-    "x-queue-leader-locator",
-    "x-queue-master-locator",
-    "x-quorum-initial-group-size",
-    "x-stream-filter-size-bytes",
-    "x-stream-max-segment-size-bytes",
-];
 /// Those of [`COMPARED`] that a stream may have.
 const OF_STREAMS: [&str; 3] = ["x-max-age", "x-max-length-bytes", "x-queue-type"];
 
@@ -77,11 +63,6 @@ pub(crate) struct QueueArguments<'a> {
     pub(crate) dead_letter_routing_key: Option<&'a str>,
     pub(crate) consumer_timeout: Option<Duration>,
     pub(crate) kind: QueueType,
-}
-
-pub(crate) fn needs_level_7(arguments: Table<'_>) -> bool {
-    QueueType::of(arguments) == QueueType::Stream
-        || SINCE_LEVEL_7.iter().any(|it| arguments.get(it).is_some())
 }
 
 /// Parses an age such as `7D` into milliseconds.

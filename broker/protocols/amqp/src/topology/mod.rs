@@ -21,7 +21,7 @@ mod routing;
 mod rows;
 mod state;
 
-pub(crate) use arguments::{QueueArguments, QueueType, age_ms, consumer_timeout, needs_level_7};
+pub(crate) use arguments::{QueueArguments, QueueType, age_ms, consumer_timeout};
 pub(crate) use equivalence::check_same_queue;
 pub(crate) use hashing::check_hash_arguments;
 pub(crate) use requests::{Request, plan};

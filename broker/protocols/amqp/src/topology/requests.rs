@@ -28,7 +28,6 @@ pub(crate) enum Request {
     CloseConnection(Owner),
     /// Forgets a broker's process, and deletes the exclusive queues of its connections.
     RemoveFollower(u64),
-    /// This request and the next need cluster level 7.
     SetPolicy(Policy),
     DeletePolicy(String),
 }

@@ -5,7 +5,7 @@
 //! | exchange | `e`, name |
 //! | queue | `q`, name |
 //! | binding | `b`, `e` or `q` by the kind of destination; source, destination and key as short strings; arguments |
-//! | policy | `p`, name; from cluster level 7 on |
+//! | policy | `p`, name |
 //! | follower | `f`, process id (8 bytes, big endian) |
 //!
 //! A value is the byte 1 (version), then the [`Row`] as JSON. The cursor log has the checksum.
@@ -29,7 +29,6 @@ pub(crate) enum ExchangeKind {
     Fanout,
     Topic,
     Headers,
-    /// This kind and the next need cluster level 7.
     ConsistentHash,
     /// Routes by the kind in its argument `x-delayed-type`.
     Delayed,

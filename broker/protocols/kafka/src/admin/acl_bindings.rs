@@ -91,7 +91,7 @@ pub(super) fn matches(acl: &Acl, filter: &DeleteAclsFilter) -> bool {
         && filter.host_filter.as_deref().is_none_or(|host| host == WILDCARD)
 }
 
-/// Below cluster level 7, `All` is stored as the grants for `Read` and `Write`. So a filter for it must match both.
+/// Below cluster level 7, `All` was stored as the grants for `Read` and `Write`. So a filter for it must match both.
 pub(super) fn matches_grant(grant: &Acl, filter: &DeleteAclsFilter) -> bool {
     matches(grant, filter) || matches(&Acl { operation: Operation::All, ..grant.clone() }, filter)
 }

@@ -109,42 +109,12 @@ async fn create(
     namespace: &NamespaceName,
     parsed: Vec<Result<Acl, Refusal>>,
 ) -> Result<Outcome<()>, Refusal> {
-    match admin.require_level(Level::ACCESS_CONTROL, "ACLs").await {
-        Err(TopicError::Precondition(_)) => return create_grants(admin, namespace, parsed).await,
-        result => result?,
-    }
     let valid = parsed.iter().flatten().cloned().collect();
     let added = admin.namespaces().acls().add(namespace, &valid).await.map_err(|error| match error {
         NamespaceError::Refused(limit) => invalid_request(limit),
         other => other.into(),
     })?;
     Ok((parsed.into_iter().map(|acl| acl.map(drop)).collect(), added.into_iter().collect()))
-}
-
-/// Stores ACLs as grants, below cluster level 7.
-async fn create_grants(
-    admin: Admin,
-    namespace: &NamespaceName,
-    parsed: Vec<Result<Acl, Refusal>>,
-) -> Result<Outcome<()>, Refusal> {
-    let mut outcome = Outcome::default();
-    let update = |policies: &mut Policies| {
-        let grants = &mut policies.auth_policies;
-        let before = BTreeSet::from_iter(grants.as_acls());
-        // All grants come first, because an ACL may be implied by a later one.
-        let are_grants: Vec<_> =
-            parsed.iter().map(|acl| acl.as_ref().is_ok_and(|it| grants.add(namespace, it))).collect();
-        let result = |(acl, is_grant): (Result<Acl, Refusal>, bool)| {
-            let needs_level =
-                || invalid_request("this ACL needs cluster level 7; raise the level after the upgrade");
-            (is_grant || is_implied(grants, namespace, &acl?)).then_some(()).ok_or_else(needs_level)
-        };
-        let added = grants.as_acls().into_iter().filter(|acl| !before.contains(acl));
-        outcome = (parsed.iter().cloned().zip(are_grants).map(result).collect(), added.collect());
-        Ok(())
-    };
-    admin.namespaces().update_policies(namespace, update).await?;
-    Ok(outcome)
 }
 
 pub(crate) async fn create_acls(cx: &Context, request: CreateAclsRequest) -> CreateAclsResponse {
@@ -155,28 +125,6 @@ pub(crate) async fn create_acls(cx: &Context, request: CreateAclsRequest) -> Cre
         response.results.push(AclCreationResult::default().with_error_code(code).with_error_message(message));
     }
     response
-}
-
-/// Whether grants on topics decide what an ACL allows. Below cluster level 7, such an ACL succeeds without being stored.
-fn is_implied(grants: &AuthPolicies, namespace: &NamespaceName, acl: &Acl) -> bool {
-    use Operation::*;
-    match (acl.resource, acl.operation) {
-        _ if acl.deny || acl.pattern != PatternType::Literal || !acl.is_for_one_role() => false,
-        (ResourceType::Topic, Describe | DescribeConfigs | Create) => {
-            let on_topic = grants.destination_auth.get(&format!("persistent://{namespace}/{}", acl.name));
-            let mut actions = on_topic
-                .into_iter()
-                .chain([&grants.namespace_auth])
-                .filter_map(|it| it.get(&acl.role))
-                .flatten();
-            actions.any(|action| matches!(action, AuthAction::Consume | AuthAction::Produce))
-        }
-        // Tools send these in separate requests, before or after the topic's ACL that implies them.
-        (ResourceType::Group, Read | Describe | All)
-        | (ResourceType::TransactionalId, Write | Describe | All)
-        | (ResourceType::Cluster, IdempotentWrite) => true,
-        _ => false,
-    }
 }
 
 /// An ACL is reported for the first filter that matches it.

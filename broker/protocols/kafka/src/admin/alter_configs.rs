@@ -2,7 +2,6 @@
 
 use super::{
     GROUP_RESOURCE, TOPIC_RESOURCE, audited, distinct, group_configs, inherited, invalid_request, read_topic,
-    require_level,
 };
 use crate::configs::{Configs, Inherited, Kind, definition, items};
 use crate::context::Context;
@@ -164,7 +163,6 @@ async fn alter(
         return change(&mut TopicRecord::clone(&info.record));
     }
     let store = async {
-        require_level(&admin).await?;
         let mut outcome = Ok(());
         // A refused change leaves the record as it is, so nothing is written.
         let update = |record: &mut TopicRecord| {

@@ -143,7 +143,6 @@ async fn alter(
 ) -> Result<Vec<Result<(), Refusal>>, Refusal> {
     let admin = cluster_admin(cx, Operation::AlterConfigs)?;
     check_count(request.entries.len(), ENTRIES_MAX)?;
-    admin.require_level(Level::ACCESS_CONTROL, "client quotas").await.map_err(invalid_request)?;
     let apply_all = |quotas: &mut ClientQuotas| request.entries.iter().map(|it| apply(quotas, it)).collect();
     if request.validate_only {
         return Ok(apply_all(&mut admin.namespaces().live_policies(&cx.namespace)?.client_quotas.clone()));

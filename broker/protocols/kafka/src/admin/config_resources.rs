@@ -33,7 +33,7 @@ async fn resources(cx: &Context, types: &[i8]) -> Result<Vec<ConfigResource>, Re
         let topics = cx.shared.catalog.list(&cx.namespace).await?;
         all.extend(topics.iter().map(|info| resource(TOPIC_RESOURCE, info.name.clone())));
     }
-    if is_wanted(GROUP_RESOURCE) && cx.shared.core.has_level(Level::EXTENDED_STATE) {
+    if is_wanted(GROUP_RESOURCE) {
         let groups = cx.shared.groups.configured(&cx.namespace).await?;
         all.extend(groups.into_iter().map(|name| resource(GROUP_RESOURCE, name.into())));
     }

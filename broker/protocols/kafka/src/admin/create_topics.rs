@@ -2,7 +2,7 @@
 
 use super::alter_configs::parse_configs;
 use super::describe_configs::{Described, topic_configs};
-use super::{audited, distinct, inherited, invalid_request, require_level};
+use super::{audited, distinct, inherited, invalid_request};
 use crate::catalog::{TopicInfo, topic_name};
 use crate::configs::Configs;
 use crate::context::Context;
@@ -121,7 +121,6 @@ async fn store(
     created_ms: Option<u64>,
     record: TopicRecord,
 ) -> Result<TopicInfo, Refusal> {
-    require_level(admin).await?;
     let metadata = PartitionedTopicMetadata::new(partitions, created_ms, Default::default());
     admin.namespaces().create_partitioned_record(topic, &metadata, Some(&record)).await?;
     let incarnation = metadata.incarnation.unwrap_or_default();

@@ -20,7 +20,7 @@ async fn check(cx: &Context, operation: Operation, group: &str) -> Result<(), Re
         return Err(invalid_request(format!("a group id has 1 to {ID_BYTES_MAX} bytes")));
     }
     cx.check_group(operation, group)?;
-    Ok(cx.shared.core.require_level(Level::EXTENDED_STATE, "a group config").await?)
+    Ok(())
 }
 
 pub(super) async fn read(cx: &Context, group: &str) -> Result<Configs, Refusal> {

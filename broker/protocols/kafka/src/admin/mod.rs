@@ -90,11 +90,6 @@ fn inherited(cx: &Context, admin: &Admin) -> Inherited {
     Inherited::new(retention, admin.max_message_size())
 }
 
-/// Older brokers would drop topic ids and configs when they rewrite a record.
-async fn require_level(admin: &Admin) -> Result<(), Refusal> {
-    Ok(admin.require_level(Level::KAFKA, "the Kafka protocol").await?)
-}
-
 /// Runs an authorized change and records it in the audit log.
 async fn audited<T>(
     cx: &Context,

@@ -137,7 +137,6 @@ async fn alter(cx: &Context, name: &str, changes: Result<Changes, Refusal>) -> R
     let admin = admin.map_err(|error| Refusal::new(ClusterAuthorizationFailed, error))?;
     let changes = changes?;
     let store = async {
-        admin.require_level(Level::ACCESS_CONTROL, "managing users").await.map_err(invalid_request)?;
         let mut is_missing = false;
         let mut change = |Account { user, .. }: &mut Account| {
             let has = |wanted| user.passwords().any(|(mechanism, _)| mechanism == wanted);

@@ -116,9 +116,6 @@ impl Relay {
     pub(super) async fn try_reach(&mut self, cx: &Context, target: &Target) -> Result<bool, End> {
         let now = || cx.shared.core.clock().mono();
         if !self.open.contains_key(target) && self.unreachable.get(target).is_none_or(|at| *at <= now()) {
-            let level =
-                cx.shared.core.require_level(Level::EXTENDED_STATE, "a Kafka listener that relays").await;
-            level.map_err(|error| End::Relay(error.to_string()))?;
             match self.connect(cx, target).await {
                 Some(pipeline) => drop(self.open.insert(target.clone(), pipeline)),
                 None => drop(self.unreachable.insert(target.clone(), now() + RETRY_PAUSE)),

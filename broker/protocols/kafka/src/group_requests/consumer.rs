@@ -48,8 +48,8 @@ pub(crate) async fn consumer_heartbeat(cx: &Context, mut request: Request) -> Re
 fn advice(error: ResponseError) -> Option<&'static str> {
     Some(match error {
         ResponseError::GroupIdNotFound => {
-            "It is a share group, or has classic members that cannot change to the consumer protocol. That needs cluster \
-             level 7, and assignments without data of their own."
+            "It is a share group, or has classic members that cannot change to the consumer protocol. That needs \
+             assignments without data of their own."
         }
         ResponseError::UnsupportedAssignor => "The assignors are uniform and range.",
         ResponseError::InvalidRegularExpression => "The regular expression is invalid or too large.",

@@ -11,7 +11,6 @@ use crate::groups::state::consumer_member::JOIN_EPOCH;
 use crate::groups::state::limits::{ID_BYTES_MAX, TOPIC_NAMES_BYTES_MAX, TOPICS_MAX};
 use crate::groups::state::rows::Settings;
 use crate::groups::state::step::{GroupResult, Sender};
-use crate::share_requests::require_level;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
     ShareGroupDescribeRequest, ShareGroupDescribeResponse, ShareGroupHeartbeatRequest as Request,
@@ -42,9 +41,6 @@ pub(crate) async fn share_heartbeat(cx: &Context, request: Request) -> Response 
             .with_heartbeat_interval_ms(interval_ms as i32)
             .with_assignment(progress.assignment.as_ref().map(assignment)),
         Err(error @ ResponseError::GroupIdNotFound) => refuse(error, Some("The group is not a share group.")),
-        Err(error @ ResponseError::UnsupportedVersion) => {
-            refuse(error, Some("Share groups need cluster level 7."))
-        }
         Err(error) => refuse(error, None),
     }
 }
@@ -73,7 +69,6 @@ async fn handle(cx: &Context, request: &Request) -> GroupResult<(Progress, u32)>
     let id = request.member_id.as_str();
     let epoch = request.member_epoch;
     let coordinator = coordinator(cx, name).await?;
-    require_level(cx).await?;
     // A member whose group has expired joins again after this error.
     let unknown = |_| ResponseError::UnknownMemberId;
     if epoch == LEAVE_EPOCH {

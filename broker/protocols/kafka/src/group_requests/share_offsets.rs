@@ -7,7 +7,6 @@ use crate::groups::coordinator::GroupCoordinator;
 use crate::groups::state::group::Group;
 use crate::groups::state::step::GroupResult;
 use crate::share::offsets::{self, Action};
-use crate::share_requests::require_level;
 use crate::wire::messages::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ShareOffsets, SharedTopic,
 };
@@ -49,7 +48,6 @@ async fn describe(
 ) -> GroupResult<Vec<SharedTopic>> {
     let name = asked.group_id.as_str();
     let coordinator = coordinator_for(cx, Operation::Describe, name).await?;
-    require_level(cx).await?;
     let shared = coordinator.run(name, |group, _| Ok(group.shared_topics.clone())).await?;
     let mut wanted = BTreeMap::<StrBytes, Option<BTreeSet<i32>>>::new();
     for topic in asked.topics.iter().flatten() {
@@ -99,7 +97,6 @@ pub(crate) async fn alter_share_offsets(
 ) -> AlterShareGroupOffsetsResponse {
     let altered = async {
         let coordinator = coordinator_for(cx, Operation::Read, &request.group_id).await?;
-        require_level(cx).await?;
         coordinator
             .run(&request.group_id, |it, step| it.create_share(step).and_then(|()| require_empty(it)))
             .await?;

@@ -133,8 +133,7 @@ impl GroupCoordinator {
         let is_full = self.shard.is_full() || state.reserved_ids >= RESERVED_IDS_MAX;
         let now = self.clock.mono();
         let wall_ms = self.clock.wall_ms();
-        let allows_new_rows = self.catalog.core.has_level(Level::EXTENDED_STATE);
-        let mut step = Step { group: name, now, wall_ms, is_full, allows_new_rows, ..Step::default() };
+        let mut step = Step { group: name, now, wall_ms, is_full, ..Step::default() };
         // The deletion of a missing group may still be in flight.
         let missing = || Entry { group: Group::default(), last_write: state.last_write.clone() };
         let Entry { group, last_write } = state.groups.entry(name.to_owned()).or_insert_with(missing);

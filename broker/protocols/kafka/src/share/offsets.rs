@@ -106,7 +106,6 @@ pub(crate) async fn call(
     let partition = topic.partition(index)?;
     let session = Session::internal(core, topic.topic.namespace());
     let ask = async {
-        core.require_level(Level::EXTENDED_STATE, "a share group").await.ok()?;
         session
             .stream(&Key::Topic(partition.clone()), Call { partition, group, action })
             .await

@@ -17,10 +17,3 @@ use crate::context::Context;
 use geminga_broker_core::TopicError;
 use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError;
-
-pub(crate) async fn require_level(cx: &Context) -> Result<(), ResponseError> {
-    cx.shared.core.require_level(Level::EXTENDED_STATE, "a share group").await.map_err(|error| match error {
-        TopicError::Precondition(_) => ResponseError::UnsupportedVersion,
-        _ => ResponseError::CoordinatorLoadInProgress,
-    })
-}

@@ -1,7 +1,6 @@
 //! The share sessions of one connection.
 
 use super::partitions::Partitions;
-use super::require_level;
 use super::response::Answer;
 use crate::context::Context;
 use crate::groups::state::limits::ID_BYTES_MAX;
@@ -40,7 +39,6 @@ impl Sessions {
         let key = key.ok_or(ResponseError::InvalidRequest)?;
         let epoch = request.base.share_session_epoch;
         cx.check_group(Operation::Read, &key.0)?;
-        require_level(cx).await?;
         let partitions = self.advance(cx, &key, &request)?;
         partitions.update(cx, &request);
         let settings = partitions.settings(cx).await;

@@ -106,24 +106,3 @@ async fn invalid_acls_are_refused() {
     ];
     assert_eq!(create(&start(&cluster).await, invalid).await, [InvalidRequest.code(); 6]);
 }
-
-#[tokio::test]
-async fn below_the_cluster_level_only_acls_that_match_a_grant_are_stored() {
-    let cluster = TestCluster::new(1);
-    let _raises_the_level = cluster.deps().await;
-    let key = geminga_common::metadata::keys::Keys::new(&geminga_broker_core::Config::default().cluster)
-        .cluster_level();
-    let ops = vec![Op::put(key, Level::QUEUES.encode())];
-    cluster.metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
-    let cx = &start(&cluster).await;
-    let describe = || read_topic().with_operation(code(Operation::Describe));
-    let unsupported = vec![
-        read_topic().with_permission_type(DENY),
-        read_topic().with_resource_pattern_type(PREFIXED),
-        describe(),
-    ];
-    assert_eq!(create(cx, unsupported).await, [InvalidRequest.code(); 3]);
-    assert_eq!(create(cx, vec![describe(), read_topic()]).await, [0; 2]);
-    assert_eq!(access(cx, "new").await, [true, false, true]);
-    assert!(cx.session.acls(&cx.namespace).is_empty());
-}

@@ -148,8 +148,7 @@ fn insert(
     let session = state.sessions.attached(&cx.handle)?;
     let is_new = session.subscriptions.get(&subscription.filter).is_none();
     Reason::QuotaExceeded.unless(!(is_new && session.is_durable && cx.shard.shard.is_full()))?;
-    subscription.has_own_row =
-        session.subscriptions.is_large() && cx.shard.deps.core.has_level(Level::EXTENDED_STATE);
+    subscription.has_own_row = session.subscriptions.is_large();
     let sends_retained =
         handling == RetainHandling::AtSubscribe || (handling == RetainHandling::AtSubscribeNew && is_new);
     state.subscribe(&cx.handle, subscription, ends, sends_retained).map(|()| is_new)

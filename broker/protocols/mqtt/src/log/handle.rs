@@ -92,9 +92,7 @@ impl Log {
             copies.rules = policies.iter().flat_map(|it| rules::parse(namespace, &it.properties)).collect();
             copies.policies = policies;
         }
-        let is_supported = core.has_level(Level::EXTENDED_STATE);
-        copies.settings =
-            copies.policies.as_ref().map(|it| Settings::new(it, is_supported)).unwrap_or_default();
+        copies.settings = copies.policies.as_ref().map(|it| Settings::new(it)).unwrap_or_default();
         copies.topics.retain(|_, topic| topic.check_exists(core));
         self.topic.check_exists(core)
     }

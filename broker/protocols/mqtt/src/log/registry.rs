@@ -79,7 +79,6 @@ impl MessageLogs {
     }
 
     async fn create(&self, namespace: &NamespaceName) -> Result<Arc<Log>, LogError> {
-        self.core.require_level(Level::QUEUES, "the MQTT protocol").await?;
         let _opening = self.opening.lock().await;
         let topic = topic_of(namespace);
         let layout = self.local.find_or_create(&topic).await?;

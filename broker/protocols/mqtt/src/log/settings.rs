@@ -20,15 +20,14 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// `is_supported` says whether all brokers know the extensions. Only namespaces created since then have an incarnation.
-    pub(super) fn new(policies: &Policies, is_supported: bool) -> Self {
+    /// The extensions are off by default in namespaces from before cluster level 7, which have no incarnation.
+    pub(super) fn new(policies: &Policies) -> Self {
         let flag = |name| policies.properties.get(name).map(|it| it == "true");
-        let has_extensions =
-            is_supported && flag("mqtt.extensions").unwrap_or(policies.incarnation.is_some());
+        let has_extensions = flag("mqtt.extensions").unwrap_or(policies.incarnation.is_some());
         Self {
             has_extensions,
             has_events: if has_extensions { flag(EVENTS_PROPERTY) } else { Some(false) },
-            is_ordered: is_supported && policies.properties.get("mqtt.order").is_none_or(|it| it != "topic"),
+            is_ordered: policies.properties.get("mqtt.order").is_none_or(|it| it != "topic"),
             drops_denied: flag("mqtt.drop-denied-publishes") == Some(true),
             is_bridged: is_bridged(policies),
         }

@@ -26,8 +26,7 @@ pub(super) fn check(shard: &Coordinator) -> Option<Idle<usize>> {
         let is_checkpointed = state.uses_log()
             && shard.tail.borrow().log_id.is_some()
             && uses.checkpointed.load(SeqCst) == uses.count();
-        let is_parked = uses.quiet_for(deps.core.clock().mono()) >= PARKING_INTERVALS * parking::INTERVAL
-            && deps.core.has_level(Level::EXTENDED_STATE);
+        let is_parked = uses.quiet_for(deps.core.clock().mono()) >= PARKING_INTERVALS * parking::INTERVAL;
         let parking_ms =
             (parks && hold_ms < u64::MAX).then(|| deps.now_ms() + hold_ms / parking::CHECKS_PER_HOLD);
         (state.wills.is_idle() && (!reads || is_checkpointed) && (!parks || is_parked)).then(|| Idle {

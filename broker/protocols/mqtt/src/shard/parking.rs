@@ -40,9 +40,6 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
             }
             continue;
         }
-        if !shard.deps.core.has_level(Level::EXTENDED_STATE) {
-            continue;
-        }
         if handled.is_none() {
             find_latest(shard, log).await?;
         }

@@ -6,13 +6,13 @@
 //! | Letter | Name | Value | Written |
 //! |---|---|---|---|
 //! | `S` | client id | [`SessionRow`] | before CONNACK, SUBACK and UNSUBACK; at disconnect |
-//! | `s` | client id, a zero byte, filter | [`Subscription`] | before SUBACK and UNSUBACK; from cluster level 7 on |
+//! | `s` | client id, a zero byte, filter | [`Subscription`] | before SUBACK and UNSUBACK |
 //! | `f` | client id | [`FlowsRow`] | before each step of QoS 2; otherwise every second |
 //! | `b` | client id | [`BacklogRow`] | at a checkpoint; before SUBACK and UNSUBACK |
 //! | `G` | `$share/group/filter` | [`GroupRow`] | when the members change |
 //! | `g` | `$share/group/filter` | [`BacklogRow`] | every second |
 //! | `W` | the will's id, in decimal | [`Will`] | before CONNACK; at disconnect |
-//! | `M` | partition, `/`, index, in decimal | [`ParkedRow`] | before the boundary passes it; from cluster level 7 on |
+//! | `M` | partition, `/`, index, in decimal | [`ParkedRow`] | before the boundary passes it |
 //! | `P` | empty | [`ProgressRow`] | last in a checkpoint |
 //!
 //! A row with a small letter sorts after the row of its session or group, and is deleted after it.
@@ -191,7 +191,7 @@ pub(crate) struct GroupRow {
     pub(crate) from: Vec<u64>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) members: Vec<Member>,
-    /// When parking first found it without a connected member. Only from cluster level 7 on.
+    /// When parking first found it without a connected member.
     #[prost(uint64, optional, tag = "3")]
     pub(crate) offline_ms: Option<u64>,
 }
@@ -206,7 +206,7 @@ pub(crate) struct Member {
     pub(crate) token: u64,
 }
 
-/// A message that the broker publishes later for a client. From cluster level 7 on, it can also be an event or delayed.
+/// A message that the broker publishes later for a client. It can also be an event or delayed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Will {
     /// Random. It also deduplicates the append.

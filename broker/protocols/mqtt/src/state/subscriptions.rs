@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// The most weight in a session. It bounds the session's nodes in the trie.
 const WEIGHT_MAX: usize = 2 << 20;
-/// The most weight below cluster level 7. It keeps the rows below their limit.
+/// The most weight of the subscriptions that share the session's row.
 const ONE_ROW_WEIGHT_MAX: usize = 192 << 10;
 /// From this weight on, new subscriptions get their own rows.
 const LARGE_WEIGHT: usize = 8 << 10;

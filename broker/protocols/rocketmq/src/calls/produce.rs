@@ -44,10 +44,7 @@ pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes
         if client.add_produced(&topic, true) {
             check_back.resume(topic.name.namespace());
         }
-    } else if kind == MessageType::Delay
-        && settings.appends_when_due
-        && client.deps.core.has_level(Level::EXTENDED_STATE)
-    {
+    } else if kind == MessageType::Delay && settings.appends_when_due {
         let message = to_stored(messages.remove(0));
         let partitions = topic.publisher().await?.partitions()?;
         let partition = crc32c(entries[0].message_id.as_bytes()) % partitions;

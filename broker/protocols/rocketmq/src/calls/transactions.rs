@@ -17,7 +17,7 @@ use md5::{Digest as _, Md5};
 
 pub(crate) const PRODUCE: Permission = Permission::Topic(TopicOperation::Produce);
 
-/// The id in the text that a client has. As in RocketMQ, that is the message id, except below cluster level 7.
+/// The id in the text that a client has. As in RocketMQ, that is the message id, unless the id is random.
 pub(super) fn parse_id(topic: &str, text: &str) -> u64 {
     let literal = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
     literal.unwrap_or_else(|| {
@@ -35,7 +35,7 @@ pub(super) async fn begin(client: &Client, topic: &OpenTopic, message: Message) 
     let name = topic.name.local();
     let message_id = &system.message_id;
     // A message id in the form of a number might not be unique across topics.
-    let is_derived = client.deps.core.has_level(Level::EXTENDED_STATE) && message_id.len() != 16;
+    let is_derived = message_id.len() != 16;
     let id = if is_derived { parse_id(name, message_id) } else { Rng::from_system().next_u64() };
     let stored = to_stored(message.clone());
     let own_delay_ms = system.orphaned_transaction_recovery_duration.and_then(Time::ms);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 pub(crate) enum Operation {
-    /// Returns the entry of an open transaction. From cluster level 7 on, the topic may be empty.
+    /// Returns the entry of an open transaction. The topic may be empty.
     Read = 0,
     /// Stores `message` or `entry` under `header`.
     Prepare = 1,
@@ -21,7 +21,7 @@ pub(crate) enum Operation {
     ListOpen = 6,
     /// Ends a transaction of a deleted topic, even if its commit has begun.
     Discard = 7,
-    /// Lists the topics for which the producer groups in `topics` have checks due. Needs cluster level 7.
+    /// Lists the topics for which the producer groups in `topics` have checks due.
     ListTopics = 8,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Request {
     /// The id of the asking broker's process.
     #[prost(uint64, tag = "8")]
     pub(crate) broker: u64,
-    /// A message in its stored form. Needs cluster level 7.
+    /// A message in its stored form.
     #[prost(bytes = "bytes", tag = "9")]
     pub(crate) entry: Bytes,
 }

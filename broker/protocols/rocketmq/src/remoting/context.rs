@@ -141,7 +141,6 @@ impl Context {
         let key = if let Credentials::Signed(key) = &credentials { Some(key.clone()) } else { None };
         let mut login =
             WatchedLogin::new(core, credentials, self.peer.client.address()).await.map_err(Status::from)?;
-        core.require_level(Level::EXTENDED_STATE, "RocketMQ's Remoting protocol").await?;
         ResponseCode::SystemBusy
             .unless(self.callers.known.lock().len() < CALLERS_MAX, "a connection may use 64 access keys")?;
         let session = login.session().clone();

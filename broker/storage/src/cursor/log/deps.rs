@@ -63,8 +63,6 @@ pub struct Deps {
     pub tombstones_left: Arc<Notify>,
     /// Encodes tombstones, in the format that managed ledgers define.
     pub tombstone: EncodeTombstone,
-    /// Whether the cluster level allows storing an entry in parts.
-    pub may_split: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The cursor log's limits for ledger size and queued bytes.
     pub config: Config,
 }

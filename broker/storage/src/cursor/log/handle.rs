@@ -159,7 +159,7 @@ impl CursorLog {
         }
     }
 
-    /// Queues changes to a topic's attachments. Below cluster level 7, none may exceed [`ATTACHMENT_MAX`] bytes.
+    /// Queues changes to a topic's attachments.
     ///
     /// `done` is called once they and all earlier writes are durable. A full queue does not refuse them, because the
     /// caller cannot undo them; their clients wait for the results instead.

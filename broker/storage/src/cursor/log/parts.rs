@@ -1,4 +1,4 @@
-//! Stores a large cursor log entry as consecutive parts that every bookie accepts. Needs cluster level 7.
+//! Stores a large cursor log entry as consecutive parts that every bookie accepts.
 //!
 //! | size | field of a part |
 //! |---|---|
@@ -16,10 +16,9 @@ use bytes::Bytes;
 
 const VERSION: u8 = 2;
 
-/// Replaces large entries by their parts. An entry above [`ENTRY_MAX`] is always split: it shows that the level was
-/// raised, even if this broker has not read the level since.
-pub(super) fn split(entries: Vec<Bytes>, is_allowed: bool) -> Vec<Bytes> {
-    let fits = |entry: &Bytes| entry.len() <= if is_allowed { PACKED_MAX } else { ENTRY_MAX };
+/// Replaces large entries by their parts.
+pub(super) fn split(entries: Vec<Bytes>) -> Vec<Bytes> {
+    let fits = |entry: &Bytes| entry.len() <= PACKED_MAX;
     if entries.iter().all(fits) {
         return entries;
     }
@@ -79,9 +78,8 @@ mod tests {
     #[test]
     fn parts_match_their_golden_bytes_and_wait_for_the_level() {
         let entries = vec![Bytes::from(vec![1; PACKED_MAX + 1])];
-        assert_eq!(split(entries.clone(), true)[1], &b"\x02\x81\xe0\x03\x80\xe0\x03\x01"[..]);
-        assert_eq!(split(entries.clone(), false), entries);
-        assert_eq!(split(vec![vec![1; ENTRY_MAX + 1].into()], false).len(), 18);
+        assert_eq!(split(entries.clone())[1], &b"\x02\x81\xe0\x03\x80\xe0\x03\x01"[..]);
+        assert_eq!(split(vec![vec![1; ENTRY_MAX + 1].into()]).len(), 18);
     }
 
     #[test]
@@ -90,7 +88,7 @@ mod tests {
         for _ in 0..20 {
             let mut size = || (1 + rng.below(3) as usize) * PACKED_MAX - 1 + rng.below(3) as usize;
             let entries: Vec<Bytes> = (3..7).map(|byte| vec![byte; size()].into()).collect();
-            let stored = split(entries.clone(), true);
+            let stored = split(entries.clone());
             assert!(stored.iter().all(|part| part.len() <= PACKED_MAX + 7));
             assert_eq!(join(&stored).unwrap(), entries);
             for at in 0..stored.len() - 1 {

@@ -181,7 +181,6 @@ impl World {
             guard: Vec::new(),
             owner_epoch: OwnerEpoch(self.runs.get()),
             tombstones_left: Arc::default(),
-            may_split: Arc::new(|| true),
             tombstone: |ledger, _, _| ledger.encode(),
             config: self.config.clone(),
         }

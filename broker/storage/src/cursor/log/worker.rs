@@ -256,7 +256,7 @@ impl Worker {
         }
         let mut packer = Packer::default();
         records.iter().for_each(|record| packer.push(record));
-        let entries = parts::split(packer.finish(), (self.store.deps.may_split)());
+        let entries = parts::split(packer.finish());
         self.bytes_since += entries.iter().map(|entry| (entry.len() + HEADER_LEN) as u64).sum::<u64>();
         let last = self.append(entries)?;
         self.group.as_mut().expect("set above").last = last;
@@ -440,7 +440,7 @@ impl Worker {
     }
 
     async fn write_snapshot(&mut self) -> Result<(), Failed> {
-        let entries = parts::split(self.cursors.snapshot(), (self.store.deps.may_split)());
+        let entries = parts::split(self.cursors.snapshot());
         self.snapshot_bytes = entries.iter().map(|entry| (entry.len() + HEADER_LEN) as u64).sum();
         self.bytes_since = 0;
         let mut slice = Vec::new();

@@ -7,7 +7,7 @@ use geminga_offload::state::OffloadState;
 use geminga_offload::state::across_ledgers::LedgerGarbage;
 use geminga_offload::state_encoding::StoredError;
 
-/// A side object, as the topic record lists it. It needs cluster level 7.
+/// A side object, as the topic record lists it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SideObject {
     /// The id in its key: that of a compacted view's ledger, or a constant such as [`key::SCHEMAS`].

@@ -9,7 +9,7 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 const VERSION: u8 = 1;
 /// The version of a summary that omits spans.
 const VERSION_ABRIDGED: u8 = 2;
-/// The most spans in a summary, from cluster level 7 on.
+/// The most spans in a summary.
 const SPANS_MAX: usize = 32;
 
 /// What the topic record says about a compacted view.

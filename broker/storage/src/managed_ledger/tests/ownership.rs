@@ -122,18 +122,20 @@ async fn a_new_owner_continues_the_open_ledger_and_its_message_index() {
 }
 
 #[tokio::test]
-async fn an_old_ledger_and_one_below_cluster_level_7_are_recovered() {
+async fn an_old_ledger_and_one_that_is_not_resumable_are_recovered() {
     let roll_age = small().roll_age;
-    for (age, may_page, is_resumed) in
+    for (age, is_resumable, is_resumed) in
         [(roll_age / 2, true, true), (roll_age, true, false), (Duration::ZERO, false, false)]
     {
         let mut rig = Rig::new(small());
-        rig.deps.may_page = Arc::new(move || may_page);
         rig.clock.advance(roll_age);
         put_owner(&rig, "A").await;
-        rig.owned_by("A", 1).open().await.append(0..3).await;
+        let mut first = rig.owned_by("A", 1);
+        if !is_resumable {
+            first.deps.guard.clear();
+        }
+        first.open().await.append(0..3).await;
         rig.clock.advance(age);
-        rig.deps.may_page = Arc::new(|| true);
         put_owner(&rig, "B").await;
         let b = rig.owned_by("B", 2).open().await;
         assert_eq!(b.ml.has_open_ledger(), is_resumed, "{age:?}");

@@ -173,21 +173,6 @@ async fn acknowledgements_in_a_gap_count_once_it_is_listed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_keeps_its_format_until_the_cluster_level_allows_pages() {
-    let mut story = story();
-    story.rig.deps.may_page = Arc::new(|| false);
-    let (owner, all) = archived(&story, 3).await;
-    assert_eq!(stored_record(&story).await[..2], [8, 2]);
-    story.rig.deps.may_page = Arc::new(|| true);
-    let mut owner = story.reopened(owner).await;
-    owner.settle().await;
-    let record = stored_record(&story).await;
-    assert!(record[..2] == [8, 4] && record.len() < 2_000);
-    assert_eq!(owner.ml.state().list.layout().archived, 96);
-    assert_entries(&story.reopened(owner).await.read_all(all[0]).await, 0, all.len() as u32);
-}
-
-#[tokio::test(start_paused = true)]
 async fn hourly_messages_come_to_share_ledgers() {
     let rig = Rig::new(Config::default());
     let mut owner = rig.open().await;

@@ -34,11 +34,6 @@ pub(in crate::repair) async fn run(d: &Deps) {
     let mut retries = RETRY.start();
     while d.bookies.rebalance_rate > 0 && registry.until(|view| Plan::new(view).is_some()).await.is_some() {
         sleep(SETTLE).await;
-        // An earlier release would choose a surplus copy as a destination, and cannot take a ledger back.
-        if !cluster_level::read(&*d.metadata, &d.keys).await.is_ok_and(|level| level >= Level::EXTENDED_STATE)
-        {
-            continue;
-        }
         let view = registry.view();
         let moved = pass(d).await;
         if let Err(error) = &moved {

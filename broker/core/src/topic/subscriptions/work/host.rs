@@ -148,15 +148,11 @@ impl<P: WorkProtocol> Work<P> {
             source.places.place(index).into_iter().for_each(|place| source.ack(place));
         }
         source.flush(turn);
-        let Turn { sub, topic, .. } = turn;
-        for (index, attempts) in queue.changes.failed.drain(..).filter(|_| source.consumer.is_some()) {
+        let sub = &mut *turn.sub;
+        for index in queue.changes.failed.drain(..).filter(|_| source.consumer.is_some()) {
             let Some(Place { position, .. }) = source.places.place(index) else { continue };
             // Messages that wait for a retry must not count for the limits on unacknowledged messages.
             sub.dispatcher.acked_partially(position, 0);
-            if !sub.journal.may_store(topic) && !sub.acks.is_acked(position) {
-                sub.dispatcher.restore_redelivery_counts(&mut vec![(position, attempts)]);
-                sub.redelivery_counts_changed(topic);
-            }
         }
         for position in source.acked.drain(..) {
             let indexes = (0..).zip(source.places.indexes(position).unwrap_or_default());

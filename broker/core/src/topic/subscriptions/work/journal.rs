@@ -1,5 +1,4 @@
-//! The attempts and deadlines of a subscription's messages, as attachments of its cursor. Below cluster level 7 they
-//! stay in memory.
+//! The attempts and deadlines of a subscription's messages, as attachments of its cursor.
 //!
 //! Each attachment is the version byte 1, then varints. Page `n` has the records of 256 indexes from `256 * n` on:
 //!
@@ -144,10 +143,6 @@ impl Journal {
     pub(super) fn has_changed(&self) -> bool {
         !self.unwritten.is_empty() || !self.receipts.is_empty()
     }
-
-    pub(super) fn may_store(&self, topic: &TopicState) -> bool {
-        self.is_stored || topic.context.level.allows(Level::EXTENDED_STATE)
-    }
 }
 
 /// Starts a write of the changed pages.
@@ -160,7 +155,7 @@ pub(super) fn write(
     let journal = &mut sub.journal;
     let mut pages = std::mem::take(&mut journal.unwritten);
     let horizon = journal.horizon().unwrap_or(0);
-    let Some(cursor) = sub.cursor.filter(|_| journal.may_store(topic)) else {
+    let Some(cursor) = sub.cursor else {
         journal.receipts.drain(..).for_each(|it| it.send(Ok(())));
         return journal.safe_horizon = horizon;
     };

@@ -45,7 +45,7 @@ pub(crate) fn topic_names(classic: &Classic) -> BTreeSet<String> {
 
 /// Converts a classic group that has members.
 pub(super) fn upgrade(classic: &Classic, known: &KnownTopics, step: &mut Step<'_>) -> GroupResult<Consumer> {
-    if !step.allows_new_rows || classic.row.protocol_type != payload::CONSUMER {
+    if classic.row.protocol_type != payload::CONSUMER {
         return Err(ResponseError::GroupIdNotFound);
     }
     // During a rebalance, it is not known who has which partition. The client asks again.
@@ -118,7 +118,7 @@ pub(super) fn join(consumer: &mut Consumer, join: Join, step: &mut Step<'_>) -> 
     let others = || consumer.members.values().filter_map(|it| it.classic.as_ref());
     let is_common = |name: &String| others().all(|other| other.protocols.iter().any(|it| it.name == *name));
     let is_consumer = protocol_type == payload::CONSUMER && !consumer.row.is_share;
-    if !step.allows_new_rows || !is_consumer || !row.protocols.iter().any(|it| is_common(&it.name)) {
+    if !is_consumer || !row.protocols.iter().any(|it| is_common(&it.name)) {
         return Err(ResponseError::InconsistentGroupProtocol);
     }
     let id = row.identity.id.clone();

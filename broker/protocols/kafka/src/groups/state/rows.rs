@@ -14,7 +14,6 @@
 //! | 6 | topic name | empty; a share group may have a subscription on this topic |
 //! | 7 | | [`FeedRow`], once per shard, with an empty group id |
 //!
-//! Kinds 5 to 7, share groups and [`ClassicRow::converted`] need cluster level 7.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use geminga_common::ids::TransactionId;

@@ -48,8 +48,6 @@ pub(crate) struct Step<'a> {
     pub(crate) wall_ms: u64,
     /// Whether the shard has no space for more state.
     pub(crate) is_full: bool,
-    /// Whether the cluster level allows the rows of level 7.
-    pub(crate) allows_new_rows: bool,
     pub(crate) changes: Vec<RowChange>,
     pub(crate) replies: Vec<(Ticket, GroupResult<Reply>)>,
 }

@@ -5,7 +5,6 @@
 
 use super::partition::Partition;
 use super::partitions::Partitions;
-use super::retained::{ENTRY_BYTES_MAX, row_size};
 use super::state::Admission;
 use crate::format::Summary;
 use crate::log::layout::PartitionId;
@@ -80,15 +79,9 @@ impl Intake {
             Some(partition) => Arc::clone(partition),
             None => Arc::clone(self.partition.insert(self.partitions.get(&self.id).await?)),
         };
-        let needs_unsplit_row =
-            summary.message.retain && !self.partitions.core().has_level(Level::EXTENDED_STATE);
-        if needs_unsplit_row && entry.len() > ENTRY_BYTES_MAX {
-            return Err(LogError::TooLarge);
-        }
-        let size = if needs_unsplit_row { row_size(&entry) } else { entry.len() };
         let answers = self.answers.clone();
         // A duplicate is confirmed even if the topic now refuses new messages.
-        let appender = self.prepare(&partition, size, arrival).await;
+        let appender = self.prepare(&partition, entry.len(), arrival).await;
         loop {
             let settled = partition.settled.notified();
             let admission =

@@ -11,18 +11,11 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 pub(super) const KEY: u8 = b'r';
-/// The largest retained entry below cluster level 7. It must fit into a row together with its name.
-pub(super) const ENTRY_BYTES_MAX: usize = 640 << 10;
 const TABLE_BYTES_MAX: usize = 32 << 20;
 /// About the memory that a message takes beyond its entry.
 const OVERHEAD: usize = 128;
 /// The most names that one page examines. A page delays the confirmations of appends.
 const PAGE_NAMES_MAX: usize = 1024;
-
-/// At least the size of the cursor log entry that holds the row of a retained entry.
-pub(super) fn row_size(entry: &Bytes) -> usize {
-    entry.len() + decode(entry).map_or(0, |message| message.topic.len()) + OVERHEAD
-}
 
 struct Item {
     stored: IndexedEntry,

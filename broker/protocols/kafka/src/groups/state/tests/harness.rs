@@ -65,7 +65,6 @@ pub(super) struct Harness {
     pub(super) log: Vec<RowChange>,
     pub(super) replies: HashMap<Ticket, GroupResult<Reply>>,
     pub(super) is_full: bool,
-    pub(super) allows_new_rows: bool,
     now: Duration,
     tickets: u64,
 }
@@ -74,14 +73,7 @@ impl Harness {
     pub(super) fn run<T>(&mut self, event: impl FnOnce(&mut Group, &mut Step<'_>) -> T) -> T {
         let now = self.now;
         let wall_ms = 1 + self.now.as_millis() as u64;
-        let mut step = Step {
-            group: "g",
-            now,
-            wall_ms,
-            is_full: self.is_full,
-            allows_new_rows: self.allows_new_rows,
-            ..Step::default()
-        };
+        let mut step = Step { group: "g", now, wall_ms, is_full: self.is_full, ..Step::default() };
         let result = event(&mut self.group, &mut step);
         assert!(
             step.changes

@@ -19,7 +19,6 @@ fn upgrade(h: &mut Harness) -> GroupResult<Option<Partitions>> {
 /// A classic group whose member `old` has all partitions in generation 1.
 fn stable() -> Harness {
     let mut h = Harness::default();
-    h.allows_new_rows = true;
     h.join(join("old")).unwrap();
     assert_eq!(upgrade(&mut h), Err(CoordinatorLoadInProgress));
     h.pass(1);
