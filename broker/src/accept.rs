@@ -5,8 +5,8 @@
 
 use crate::optional_tls::OptionalTls;
 use geminga_broker_amqp::AmqpServer;
-use geminga_broker_core::Core;
-use geminga_broker_core::topic_changes::TopicChanges;
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::topic_changes::TopicChanges;
 use geminga_broker_mqtt::MqttServer;
 use geminga_broker_nsq::NsqServer;
 use geminga_broker_rocketmq::RocketMqServer;

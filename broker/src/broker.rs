@@ -18,15 +18,18 @@ use geminga_broker_admin::HttpServer;
 use geminga_broker_amqp::{AmqpFormat, AmqpServer};
 use geminga_broker_catalog::NamespaceError;
 use geminga_broker_catalog::reserved::MQTT_TOPIC;
-use geminga_broker_core::format::EntryFormats;
-use geminga_broker_core::quota_exchange::QuotaExchange;
-use geminga_broker_core::{Config, Core, Deps, Plugins, stuck_entries};
+use geminga_broker_gateway::Core;
 use geminga_broker_kafka::{KafkaFormat, KafkaListeners, KafkaServer};
-use geminga_broker_lease::Leases;
 use geminga_broker_mqtt::{MqttFormat, MqttServer};
+use geminga_broker_node::Node;
+use geminga_broker_node::quota_exchange::QuotaExchange;
+use geminga_broker_node::stuck_entries;
 use geminga_broker_nsq::NsqServer;
 use geminga_broker_pulsar::{PulsarFormat, PulsarServer, PulsarTransport};
 use geminga_broker_rocketmq::RocketMqServer;
+use geminga_broker_rules::Config;
+use geminga_broker_rules::format::EntryFormats;
+use geminga_broker_topic::loading::{Deps, Plugins};
 use geminga_common::connections::{ConnectionLimiter, ConnectionLimits, PortLimiters};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
@@ -36,6 +39,7 @@ use tokio::sync::watch;
 
 /// A running broker: the protocol-neutral core, which serves topics, with the ports of all protocols on top.
 pub struct Broker {
+    pub(crate) node: Arc<Node>,
     pub(crate) core: Arc<Core>,
     kafka: KafkaServer,
     mqtt: MqttServer,
@@ -70,14 +74,15 @@ impl Broker {
                     vec![MQTT_TOPIC]
                 },
             };
-            let core = Core::start(config, deps, plugins).await?;
-            let leases = Leases::start(&core);
+            let node = Node::start(config, deps, plugins).await?;
+            let core = node.core().clone();
             Ok(Arc::new(Self {
                 kafka: KafkaServer::start(&core, catch_up.clone()),
                 mqtt: MqttServer::start(&core),
-                amqp: AmqpServer::start(&core, &leases),
-                nsq: NsqServer::start(&core, &leases),
-                rocketmq: RocketMqServer::start(&core, &leases),
+                amqp: AmqpServer::start(&core),
+                nsq: NsqServer::start(&core),
+                rocketmq: RocketMqServer::start(&core),
+                node,
                 core,
                 catch_up,
                 metadata_url,
@@ -85,9 +90,9 @@ impl Broker {
         })
     }
 
-    /// Watches the bookie registry and replaces failed bookies in open ledgers. See [`Core::follow_bookies`].
+    /// Watches the bookie registry and replaces failed bookies in open ledgers. See [`Node::follow_bookies`].
     pub fn follow_bookies(&self, registry: &Registry, timeouts: AbsenceTimeouts) {
-        self.core.follow_bookies(registry, timeouts);
+        self.node.follow_bookies(registry, timeouts);
     }
 
     /// The protocol-neutral core.
@@ -104,7 +109,8 @@ impl Broker {
         let (link_port, link) = listeners.link.take().unzip();
         let pulsar =
             PulsarServer::new(core.clone(), limiters.pulsar.clone(), self.catch_up.clone(), link.clone());
-        let http = HttpServer::new(core.clone(), &self.metadata_url, limiters.clone(), self.amqp.clone());
+        let http =
+            HttpServer::new(self.node.clone(), &self.metadata_url, limiters.clone(), self.amqp.clone());
         if let Some((port, link)) = link_port.zip(link) {
             let streams = LinkStreams {
                 link: link.clone(),
@@ -112,7 +118,7 @@ impl Broker {
                 clock: core.clock().clone(),
             };
             core.rpc().transport.get_or_init(|| Box::new(streams.clone()));
-            QuotaExchange::start(core);
+            QuotaExchange::start(&self.node);
             let handler = Arc::new(LinkHandler { core: core.clone(), streams, pulsar: pulsar.clone() });
             geminga_broker_rpc::serve(&link, port, handler, limits.http, core.clock().clone(), tasks);
         }
@@ -127,8 +133,8 @@ impl Broker {
         tasks.spawn("isolation", OnFailure::StopProcess, async move {
             stop.run_until_cancelled(refuse_while_isolated(isolation, &limiter)).await;
         });
-        core.start_maintenance();
-        stuck_entries::start(core);
+        self.node.start_maintenance();
+        stuck_entries::start(&self.node);
         let (pulsar_ports, http_ports) = listeners.by_protocol();
         tasks.spawn("pulsar listener", OnFailure::StopProcess, pulsar.serve(pulsar_ports));
         tasks.spawn("http listener", OnFailure::StopProcess, http.serve(http_ports, tasks.token()));
@@ -201,9 +207,9 @@ impl Broker {
         self.core.shutdown_requested().await;
     }
 
-    /// Hands the bundles over, then unloads the remaining topics for at most `limit`. See [`Core::drain`].
+    /// Hands the bundles over, then unloads the remaining topics for at most `limit`. See [`Node::drain`].
     pub async fn drain(&self, limit: Duration) -> bool {
-        self.core.drain(limit).await
+        self.node.drain(limit).await
     }
 }
 

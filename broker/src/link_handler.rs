@@ -3,7 +3,7 @@
 use crate::peer_streams::LinkStreams;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::Core;
+use geminga_broker_gateway::Core;
 use geminga_broker_pulsar::PulsarServer;
 use geminga_broker_rpc::{Handler, Service};
 use geminga_common::tls::Stream;

@@ -1,7 +1,7 @@
 //! The ports of the protocols that are off by default.
 
 use crate::protocol::Protocol;
-use geminga_broker_core::topology::{Endpoint, Endpoints};
+use geminga_broker_gateway::topology::{Endpoint, Endpoints};
 use geminga_broker_kafka::NamedListener;
 use geminga_common::listener::Listener;
 use geminga_common::names::NamespaceName;

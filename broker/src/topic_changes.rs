@@ -2,8 +2,8 @@
 
 use futures::future::BoxFuture;
 use geminga_broker_admin::TopicCalls;
-use geminga_broker_core::Session;
-use geminga_broker_core::topic_changes::{ChangeResult, TopicChanges};
+use geminga_broker_gateway::Session;
+use geminga_broker_gateway::topic_changes::{ChangeResult, TopicChanges};
 use geminga_common::names::TopicName;
 
 pub(crate) struct RestTopicChanges(pub(crate) TopicCalls);

@@ -48,6 +48,7 @@ pub mod keyed_lock;
 pub mod listener;
 pub mod log_limit;
 pub mod low_priority;
+pub mod mailbox;
 pub mod metadata;
 pub mod metrics;
 pub mod museum;

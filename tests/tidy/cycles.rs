@@ -1,4 +1,5 @@
-//! Finds cycles among the top-level modules of each crate. Test code does not count.
+//! Finds cycles among the top-level modules of each crate, and below `broker` among siblings at any depth.
+//! Test code does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +24,15 @@ pub(crate) fn find(sources: &[(String, String)]) -> BTreeSet<String> {
         packages.entry(package).or_default().push((path.collect(), text));
     }
     let mut cycles = BTreeSet::new();
-    for (package, modules) in &packages {
-        let graph = imports(modules);
+    let folders = packages.iter().flat_map(|(package, modules)| {
+        let parents = modules.iter().filter_map(|(path, _)| Some(path.split_last()?.1));
+        let checked: BTreeSet<_> =
+            parents.filter(|it| it.is_empty() || package.starts_with("broker")).collect();
+        checked
+            .into_iter()
+            .map(move |parent| ([&[*package], parent].concat().join("::"), imports(modules, parent)))
+    });
+    for (package, graph) in folders {
         let reach: Graph<'_> = graph.keys().map(|module| (*module, reachable(&graph, module))).collect();
         for (module, others) in reach.iter().filter(|(module, others)| others.contains(*module)) {
             let members: Vec<_> = others.iter().copied().filter(|it| reach[it].contains(module)).collect();
@@ -43,16 +51,22 @@ fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
     seen
 }
 
-/// The top-level modules that each top-level module names.
-fn imports<'a>(modules: &[Module<'a>]) -> Graph<'a> {
-    let names = root_names(modules);
+/// The siblings that each child of `parent` names.
+fn imports<'a>(all: &[Module<'a>], parent: &[&'a str]) -> Graph<'a> {
+    let below = |(path, text): &Module<'a>| Some((path.strip_prefix(parent)?.to_vec(), *text));
+    let modules: Vec<_> = all.iter().filter_map(below).collect();
+    let absolute = [&["crate"], parent].concat();
+    let names = root_names(&modules);
     let mut graph: Graph<'a> = names.values().map(|module| (*module, BTreeSet::new())).collect();
+    if all.iter().flat_map(test_modules).any(|test| parent.starts_with(&test)) {
+        return graph;
+    }
     let tests: Vec<_> = modules.iter().flat_map(test_modules).collect();
     for (path, text) in modules.iter().filter(|(path, _)| !tests.iter().any(|it| path.starts_with(it))) {
         let Some(own) = path.first() else { continue };
         let parents = vec!["super"; path.len()];
         for used in paths(text) {
-            let from_root = used.strip_prefix(&["crate"]).or_else(|| used.strip_prefix(&parents[..]));
+            let from_root = used.strip_prefix(&absolute[..]).or_else(|| used.strip_prefix(&parents[..]));
             let target = from_root.and_then(|rest| names.get(rest.first()?));
             graph.entry(own).or_default().extend(target.filter(|target| *target != own));
         }
@@ -60,7 +74,7 @@ fn imports<'a>(modules: &[Module<'a>]) -> Graph<'a> {
     graph
 }
 
-/// The module behind each name in the crate's root: the modules themselves, and their re-exported items.
+/// The module behind each name in the parent: the modules themselves, and their re-exported items.
 fn root_names<'a>(modules: &[Module<'a>]) -> BTreeMap<&'a str, &'a str> {
     let tops: BTreeSet<_> = modules.iter().filter_map(|(path, _)| path.first().copied()).collect();
     let in_root = modules.iter().filter(|(path, _)| path.is_empty()).flat_map(|(_, text)| paths(text));
@@ -121,4 +135,11 @@ fn a_cycle_is_found_through_every_form_of_import() {
     for harmless in ["use super::a;", "// crate::a", "#[cfg(test)]\nmod tests {\nuse crate::a;"] {
         assert_eq!(cycles(harmless).len(), 0, "{harmless}");
     }
+}
+
+#[test]
+fn a_cycle_is_found_in_a_folder_of_the_broker() {
+    let files = [("a/mod", "use b::B;"), ("a/b", "use super::c::C;"), ("a/c", "use crate::a::B;")];
+    let found = find(&files.map(|(name, text)| (format!("broker/src/{name}.rs"), text.to_owned())));
+    assert_eq!(Vec::from_iter(found), ["broker::a: b c"]);
 }

@@ -10,7 +10,7 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-bookie-client", "common proto"),
     ("geminga-bookie", "common proto bookie-client"),
     ("geminga-offload", "common proto"),
-    // From here to the core, no crate may import `proto`, which keeps Pulsar wire commands out of them.
+    // From here to the topics, no crate may import `proto`, which keeps Pulsar wire commands out of them.
     ("geminga-broker-storage", "common bookie-client offload"),
     ("geminga-broker-wal", "common bookie-client offload"),
     ("geminga-broker-dispatch", "common"),
@@ -20,31 +20,33 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-auth", "common broker-catalog"),
     ("geminga-broker-rpc", "common"),
     ("geminga-broker-cluster", "common bookie-client broker-storage broker-catalog broker-rpc"),
-    ("geminga-broker-core", "BASE offload broker-backup broker-storage broker-wal broker-rpc"),
-    ("geminga-broker-queue", "BASE proto broker-core"),
-    ("geminga-broker-lease", "BASE proto broker-core"),
-    ("geminga-broker-pulsar", "BASE proto broker-core broker-rpc"),
-    ("geminga-broker-kafka", "BASE proto broker-core"),
-    ("geminga-broker-mqtt", "BASE proto broker-core"),
-    ("geminga-broker-amqp", "BASE proto broker-core broker-queue broker-lease"),
-    ("geminga-broker-nsq", "BASE proto broker-core broker-lease"),
-    ("geminga-broker-rocketmq", "BASE proto broker-core broker-lease"),
-    ("geminga-broker-websocket", "BASE proto broker-core broker-rpc"),
+    ("geminga-broker-queue", "common"),
+    ("geminga-broker-rules", "BASE offload broker-storage"),
+    ("geminga-broker-topic", "BASE STORAGE"),
+    ("geminga-broker-gateway", "BASE STORAGE proto broker-topic"),
+    ("geminga-broker-node", "BASE STORAGE proto broker-topic broker-gateway"),
+    // These protocols have the semantics of logs, and use topics directly on their owners.
+    ("geminga-broker-pulsar", "BASE proto broker-gateway broker-topic"),
+    ("geminga-broker-kafka", "BASE proto broker-gateway broker-topic"),
+    ("geminga-broker-websocket", "BASE proto broker-gateway broker-topic"),
+    ("geminga-broker-mqtt", "BASE proto broker-gateway"),
+    ("geminga-broker-amqp", "BASE proto broker-gateway"),
+    ("geminga-broker-nsq", "BASE proto broker-gateway"),
+    ("geminga-broker-rocketmq", "BASE proto broker-gateway"),
     (
         "geminga-broker-admin",
-        "BASE proto offload broker-backup broker-storage broker-core broker-rpc broker-lease broker-websocket \
-         broker-amqp",
+        "BASE STORAGE proto broker-topic broker-gateway broker-node broker-websocket broker-amqp",
     ),
     (
         "geminga-broker",
-        "BASE proto broker-storage broker-core broker-rpc broker-lease broker-pulsar broker-kafka broker-mqtt \
-         broker-amqp broker-nsq broker-rocketmq broker-admin",
+        "BASE STORAGE proto broker-topic broker-gateway broker-node broker-pulsar broker-kafka \
+         broker-mqtt broker-amqp broker-nsq broker-rocketmq broker-admin",
     ),
     ("geminga-recovery", "common bookie-client offload broker-storage broker-wal broker-catalog"),
     (
         "geminga-sim",
-        "BASE proto bookie broker-storage broker-core broker-queue broker-lease broker-pulsar broker-kafka \
-         broker-mqtt",
+        "BASE proto bookie broker-storage broker-topic broker-gateway broker-node broker-pulsar broker-kafka \
+         broker-mqtt broker-amqp",
     ),
     ("geminga-shared-features", ""),
     ("geminga-buffer-pool", ""),
@@ -52,9 +54,10 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-admin", "common proto offload broker-backup"),
     ("geminga-perf", "common proto admin"),
 ];
-/// What `BASE` stands for: the packages whose types appear in the interface of the core.
-const BASE: &str =
-    "common bookie-client broker-dispatch broker-catalog broker-schema broker-auth broker-cluster";
+/// What `BASE` stands for: the packages whose types appear in the interface of the gateway.
+const BASE: &str = "common bookie-client broker-dispatch broker-catalog broker-schema broker-auth \
+    broker-cluster broker-queue broker-rpc broker-rules";
+const STORAGE: &str = "offload broker-backup broker-storage broker-wal";
 /// These packages may import all others.
 const ANYTHING: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
 /// No package may depend on these top-level packages.
@@ -76,9 +79,13 @@ pub(crate) fn wrong(file: &str, manifest: &str) -> Result<Vec<String>> {
             // A package may name itself among its dev-dependencies to switch its own test features on.
             let itself = import == name && section == "dev-dependencies";
             let allowed = may.is_none_or(|may| {
-                may.replace("BASE", BASE).split(' ').any(|name| *import == format!("geminga-{name}"))
+                may.replace("BASE", BASE)
+                    .replace("STORAGE", STORAGE)
+                    .split(' ')
+                    .any(|name| *import == format!("geminga-{name}"))
             }) && !TOPS.contains(&import.as_str());
-            if !allowed && !itself {
+            let is_test_node = import == "geminga-broker-node" && section == "dev-dependencies";
+            if !allowed && !itself && !is_test_node {
                 found.push(format!("{name} imports {import} ({section})"));
             }
         }
@@ -100,9 +107,9 @@ fn forbidden_dependencies_are_found() -> Result<()> {
 
 /// The code that works for many clients together. All other code must use its client's session.
 const INTERNAL_SESSIONS: &[&str] = &[
-    "broker/core/",
-    "broker/lease/src/owner/",
-    "broker/queue/",
+    "broker/gateway/src/owner/",
+    "broker/node/",
+    "broker/protocols/amqp/src/queue/",
     "broker/protocols/amqp/src/vhost/",
     "broker/protocols/kafka/src/mirror/copier.rs",
     "broker/protocols/kafka/src/share/offsets.rs",

@@ -6,7 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 const NEUTRAL: &[&str] = &[
     "broker/catalog/",
     "broker/cluster/",
-    "broker/core/",
+    "broker/gateway/",
+    "broker/node/",
+    "broker/queue/",
+    "broker/rules/",
+    "broker/topic/",
     "broker/dispatch/",
     "broker/schema/",
     "broker/storage/",
@@ -59,13 +63,13 @@ fn defines(text: &str, name: &str) -> bool {
 fn violations_are_found() {
     let file = |name: &str, text: &str| (name.to_owned(), text.to_owned());
     let mut sources = vec![
-        file("broker/core/src/a.rs", "struct Big<T>(T);\nimpl<T> Big<T> {"),
-        file("broker/core/src/b.rs", "use tokio::net::TcpStream;\nimpl<T> Big<T> {"),
-        file("broker/core/src/c.rs", "impl Clone for Big<u8> {"),
+        file("broker/topic/src/a.rs", "struct Big<T>(T);\nimpl<T> Big<T> {"),
+        file("broker/topic/src/b.rs", "use tokio::net::TcpStream;\nimpl<T> Big<T> {"),
+        file("broker/topic/src/c.rs", "impl Clone for Big<u8> {"),
         file("broker/protocols/pulsar/src/a.rs", "use tokio::net::TcpStream;"),
     ];
-    assert_eq!(sockets(&sources), ["broker/core/src/b.rs uses tokio::net"]);
+    assert_eq!(sockets(&sources), ["broker/topic/src/b.rs uses tokio::net"]);
     assert_eq!(scattered_types(&sources).len(), 0);
-    sources.push(file("broker/core/src/d.rs", "impl Big<u8> {"));
+    sources.push(file("broker/topic/src/d.rs", "impl Big<u8> {"));
     assert_eq!(scattered_types(&sources).len(), 1);
 }

@@ -3,7 +3,7 @@
 use crate::request::{Request, tenant_of};
 use axum::http::{HeaderMap, header};
 use geminga_broker_auth::Credentials;
-use geminga_broker_core::session::LoginRequest;
+use geminga_broker_gateway::session::LoginRequest;
 use geminga_broker_websocket::options::TOKEN;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::names::TenantName;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::topic::AdminRequest;
+use geminga_broker_topic::AdminRequest;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{Diagnosis, MessageId, MessagePage, RedriveRequest, RedriveResult};
 use serde::de::DeserializeOwned;

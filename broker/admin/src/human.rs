@@ -9,7 +9,7 @@ pub(crate) fn number(value: u64) -> String {
 }
 
 /// A number of messages, such as `about 20 messages`.
-pub(crate) fn messages(estimate: geminga_broker_core::MessageEstimate) -> String {
+pub(crate) fn messages(estimate: geminga_broker_rules::MessageEstimate) -> String {
     format!("{}{}", if estimate.is_exact { "" } else { "about " }, count(estimate.messages, "message"))
 }
 

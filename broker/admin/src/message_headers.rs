@@ -2,7 +2,7 @@
 
 use super::api::StoredEntry;
 use base64::Engine as _;
-use geminga_broker_core::iso_time::iso_java;
+use geminga_broker_rules::iso_time::iso_java;
 use geminga_proto::payload::MessageParts;
 use geminga_proto::pulsar::{BrokerEntryMetadata, CompressionType, MessageMetadata};
 use prost::Message as _;

@@ -15,9 +15,9 @@ mod wal;
 use super::stats::TopicStats;
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, Resource};
-use geminga_broker_core::SERVER_VERSION;
-use geminga_broker_core::groups::LocalGroups;
-use geminga_broker_core::unloaded_stats::UnloadedTopics;
+use geminga_broker_gateway::groups::LocalGroups;
+use geminga_broker_rules::SERVER_VERSION;
+use geminga_broker_topic::unloaded_stats::UnloadedTopics;
 use geminga_common::metrics::{self, Labels, Page};
 use geminga_common::names::TopicName;
 use std::collections::HashSet;
@@ -53,7 +53,7 @@ async fn collect(rest: &Rest) -> Page {
         topics::add(&mut page, &labels, &stats, rest.metrics_level);
         let groups = groups.iter().filter(|(namespace, _)| visible.contains(namespace.tenant()));
         groups::add(&mut page, &labels, groups, rest.metrics_level);
-        let mut usage = rest.backend.0.tenant_usage_on_broker();
+        let mut usage = rest.backend.1.tenant_usage_on_broker();
         usage.retain(|tenant, _| visible.contains(tenant));
         tenants::add(&mut page, &labels, &usage);
     }
@@ -73,7 +73,7 @@ fn render(
     stored::add(&mut page, &labels, rest, stats, unloaded);
     stored::add_broker(&mut page, &labels, stats, unloaded);
     topics::add_broker(&mut page, &labels, stats);
-    tenants::add(&mut page, &labels, &rest.backend.0.tenant_usage_on_broker());
+    tenants::add(&mut page, &labels, &rest.backend.1.tenant_usage_on_broker());
     groups::add(&mut page, &labels, groups.iter(), rest.metrics_level);
     transactions::add(&mut page, &labels, stats);
     rest.backend.0.add_metrics(&mut page, &labels);

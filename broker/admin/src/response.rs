@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, Response, StatusCode, header};
 use geminga_broker_auth::AuthError;
 use geminga_broker_catalog::{NamespaceError, ResolveError};
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::transaction::TransactionError;
+use geminga_broker_rules::transaction::TransactionError;
 use geminga_broker_schema::SchemaError;
 use geminga_broker_websocket::Failure;
 use geminga_common::error::Coded as _;

@@ -8,8 +8,8 @@ use crate::topic_calls::TopicCalls;
 use axum::Router;
 use futures::future::BoxFuture;
 use geminga_broker_amqp::AmqpServer;
-use geminga_broker_core::Core;
-use geminga_broker_core::session::Admin;
+use geminga_broker_gateway::session::Admin;
+use geminga_broker_node::Node;
 use geminga_common::connections::{ConnectionLimiter, PortLimiters};
 use geminga_common::http::{HEAD_TIMEOUT, serve};
 use geminga_common::listener::Listener;
@@ -26,9 +26,9 @@ pub struct HttpServer {
 impl HttpServer {
     /// Creates the server, which also answers other brokers. `metadata_url` is only reported by the admin API.
     #[must_use]
-    pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters, amqp: AmqpServer) -> Self {
+    pub fn new(node: Arc<Node>, metadata_url: &str, limiters: PortLimiters, amqp: AmqpServer) -> Self {
         let limiter = limiters.http.clone();
-        let dispatcher = Dispatcher::new(core, metadata_url, limiters, amqp);
+        let dispatcher = Dispatcher::new(node, metadata_url, limiters, amqp);
         dispatcher.core.rpc().serve_calls(&dispatcher, dispatch::handle_forwarded);
         geminga_broker_websocket::gateway::serve_channels(&dispatcher.core);
         Self { dispatcher, limiter }

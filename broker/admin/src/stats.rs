@@ -83,10 +83,10 @@ pub struct TopicStats {
     pub offload_releases_waiting: u64,
     /// The transaction coordinator that the topic hosts, for `/metrics`.
     #[serde(skip)]
-    pub coordinator: Option<geminga_broker_core::transaction::CoordinatorStats>,
+    pub coordinator: Option<geminga_broker_rules::transaction::CoordinatorStats>,
     /// Rates of storage writes and reads, for `/metrics`.
     #[serde(skip)]
-    pub storage_rates: Option<Box<geminga_broker_core::topic::snapshot::StorageRates>>,
+    pub storage_rates: Option<Box<geminga_broker_topic::storage_rates::StorageRates>>,
 }
 
 /// The messages and consumers of a topic or a subscription, in every protocol.

@@ -14,8 +14,9 @@ mod settings;
 mod unattended;
 
 use fixture::{object_store, server, server_with};
-use geminga_broker_core::iso_time as time;
-use geminga_broker_core::testing::{Recorder, topic};
+use geminga_broker_node::testing::topic;
+use geminga_broker_rules::iso_time as time;
+use geminga_broker_topic::testing::Recorder;
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 
 const T: &str = "/persistent/public/default";

@@ -5,7 +5,7 @@ use crate::paths;
 use crate::routing::dispatch::{self, Dispatcher};
 use axum::http::Method;
 use futures::future::BoxFuture;
-use geminga_broker_core::Session;
+use geminga_broker_gateway::Session;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::names::TopicName;
 use std::sync::Arc;

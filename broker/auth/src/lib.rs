@@ -27,11 +27,13 @@ mod gate;
 mod hashing;
 mod key_files;
 mod methods;
+pub mod mqtt_filter;
 mod namespace_access;
 mod oidc;
 mod passwords;
 mod permission;
 mod principal;
+mod rules;
 pub mod scram;
 mod secrecy;
 mod subject;
@@ -53,3 +55,5 @@ pub use permission::{
 pub use principal::{Principal, check_role_name};
 pub use token::revocation;
 pub use users::{check_user_name, is_deleted_user, signed_credentials};
+
+pub use rules::Rules;

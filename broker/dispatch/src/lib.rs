@@ -13,7 +13,6 @@
 //! | `consumers`, `delayed` | their permits and round robin; their delayed-message tracker |
 //! | `reader` | the read position and the read in flight |
 //! | `position_map` | a paged map from positions to small values |
-//! | [`work`] | the work-queue engine, which delivers single messages |
 //! | [`hashing`] | Murmur3 as Pulsar clients compute it |
 
 mod chunks;
@@ -22,7 +21,6 @@ mod delayed;
 mod dispatcher;
 mod hash_states;
 pub mod hashing;
-pub mod injected_bugs;
 mod key_shared;
 mod members;
 mod multi_consumer;
@@ -33,7 +31,6 @@ mod selector;
 mod shared;
 mod single_active;
 mod types;
-pub mod work;
 
 pub use dispatcher::Dispatcher;
 pub use members::Members;

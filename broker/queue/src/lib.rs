@@ -1,18 +1,27 @@
-//! Work queues on topics, for protocols that acknowledge single messages. `README.md` lists the modules.
+//! The work-queue engine. It hands single messages to consumers, and tracks each until it is settled.
+//!
+//! The engine knows a message by its index. Its *host* owns the log: it inserts messages in order, reads them again on
+//! request, and applies the [`Changes`]. A waiting message costs one bit, and its content is only cached.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `types` | policies, messages and outcomes |
+//! | `queue` | [`Queue`]: delivery, settlement, expiry and dead letters |
+//! | `backlog` | the waiting messages, and the cache |
+//! | `attempts` | the messages that were delivered, with their deadlines |
+//! | `keys` | the order of the messages of each FIFO key |
+//! | `consumers` | credits, polls, and the choice of the next consumer |
 
-mod client;
-mod link;
-mod owner;
-mod protocol;
+mod attempts;
+mod backlog;
+mod consumers;
+pub mod injected_bugs;
+mod keys;
+mod queue;
 #[cfg(test)]
 mod tests;
 mod types;
 
-use geminga_broker_core::rpc::mailbox;
-
-pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};
-pub use owner::declared_ttl;
-pub use protocol::{Attributes, DeadLetter, DeathReason, Protocol};
-pub use types::{
-    ConsumerOptions, DeleteIf, Flow, Outcome, Overflow, QueueError, QueueSpec, Settings, Start, Stats,
-};
+pub use consumers::Consumers;
+pub use queue::Queue;
+pub use types::*;

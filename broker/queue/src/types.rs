@@ -1,203 +1,283 @@
-//! The arguments and results of operations on queues.
+//! The inputs and outputs of the engine. Times are milliseconds since 1970.
 
-use geminga_broker_core::TopicError;
-use geminga_common::names::{SubscriptionName, TopicName};
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
-/// The declaration of a queue. The protocol stores it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct QueueSpec {
-    /// The queue's name in its protocol.
-    pub name: String,
-    /// Distinguishes the queue from all others, including earlier ones of the same name.
-    pub id: u64,
-    /// Stores the messages if the queue is durable, and selects its rate limits in any case.
-    pub topic: TopicName,
-    /// Stores the acknowledgements if the queue is durable.
-    pub subscription: SubscriptionName,
-    /// If not, the messages are in memory and in temporary files.
-    pub durable: bool,
-    /// Whether the queue is deleted when its last consumer leaves.
-    pub auto_delete: bool,
-    /// A queue in memory stays at this [home](geminga_broker_core::home) while that lasts, so bundle moves do not empty it.
-    pub home: u64,
-    /// Limits and options.
-    pub settings: Settings,
-}
+/// The deadline of a delivery that has none.
+pub const NEVER: u64 = u64::MAX;
+/// The holder of restored deliveries.
+pub const EARLIER_HOLDER: u64 = u64::MAX;
+/// The number of consecutive indexes whose records are stored together.
+pub const PAGE_INDEXES: u64 = 256;
 
-/// The limits and options of a queue.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Settings {
-    /// The longest time to live of a message.
-    pub message_ttl_ms: Option<u64>,
-    /// The queue is deleted after this long without a consumer, a `get` or a `touch`.
-    pub expires_ms: Option<u64>,
+/// The rules of a queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Policy {
+    /// How priorities order the messages.
+    pub priorities: Priorities,
+    /// The longest time to live, which may be [`NEVER`]. With `None`, not even a message's own applies.
+    pub ttl_ms: Option<u64>,
     /// The most ready messages.
     pub max_length: Option<u64>,
     /// The most bytes of ready messages.
     pub max_bytes: Option<u64>,
-    /// The behaviour at these two limits.
-    pub overflow: Overflow,
-    /// Higher priorities count as this one.
-    pub max_priority: u8,
-    /// How often a message may be requeued.
-    pub delivery_limit: Option<u32>,
+    /// Whether messages leave at the head while one of these limits is exceeded.
+    pub drops_head: bool,
+    /// A message is dead-lettered when this attempt or a later one fails.
+    pub max_deliveries: Option<u32>,
+    /// While clients hold this many messages, no further consumer or poll gets any.
+    pub max_held: Option<u64>,
     /// Whether only the oldest consumer gets messages.
     pub single_active: bool,
-    /// Whether removed messages go to [`crate::Protocol::dead_letter`].
-    pub dead_letters: bool,
-    /// Without `max_priority`, messages of at least this priority get two of every three deliveries.
-    #[serde(default)]
-    pub high_priority: Option<u8>,
-    /// Whether dead letters belong to the queue until they are stored, for its length limit and for a purge.
-    #[serde(default)]
-    pub keeps_dead_letters: bool,
-    /// Whether each consumer reads all messages, and none removes any. `message_ttl_ms` and `max_bytes` are then the
-    /// retention of the topic.
-    #[serde(default)]
-    pub is_stream: bool,
-    /// The value that `message_ttl_ms` would have without a policy.
-    #[serde(default)]
-    pub declared_ttl_ms: Option<u64>,
+    /// With `single_active`, a consumer of a higher priority takes over once no message is held.
+    pub activates_by_priority: bool,
 }
 
-impl Settings {
-    pub(crate) fn is_quorum(&self) -> bool {
-        self.high_priority.is_some()
-    }
-}
-
-/// How a full queue handles a new message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Overflow {
-    /// Removes the message at the head.
+/// How priorities order a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Priorities {
+    /// They have no effect.
     #[default]
-    DropHead,
-    /// Refuses the new message.
-    Reject,
-    /// Refuses the new message, and dead-letters it.
-    RejectAndDeadLetter,
+    Ignored,
+    /// Higher priorities come first, up to this one.
+    Strict(u8),
+    /// Messages of at least this priority overtake the others, except in every third delivery.
+    Weighted(u8),
 }
 
-/// The options of a consumer.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct ConsumerOptions {
-    /// Whether it must be the only consumer.
-    pub exclusive: bool,
-    /// Consumers of a lower priority get only what this one has no credit for.
+/// The attributes of a message that its queue uses.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Attributes {
+    /// When it was published.
+    pub arrival_ms: u64,
+    /// Its own time to live.
+    pub ttl_ms: Option<u64>,
+    /// Its priority.
+    pub priority: u8,
+    /// The bytes that count against the queue's limit.
+    pub size: u32,
+}
+
+/// A message that the host has read.
+pub struct Message<C> {
+    /// Its index in the log.
+    pub index: u64,
+    /// Its attributes.
+    pub attributes: Attributes,
+    /// The hash of its FIFO key. It waits for the earlier messages of that key, unless they are in the same poll.
+    pub key: Option<u64>,
+    /// The bytes that count against a consumer's credit.
+    pub bytes: usize,
+    /// The part that a consumer gets.
+    pub content: C,
+}
+
+/// One delivery of a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Receipt {
+    /// The message's index.
+    pub index: u64,
+    /// The number of the delivery, from 1.
+    pub attempt: u32,
+    /// Also set for a first attempt if a crash may have erased an earlier one.
+    pub is_redelivery: bool,
+}
+
+/// Receives the messages of one consumer or poll. No method may block.
+pub trait Sink {
+    /// A message in the form that the protocol needs.
+    type Content;
+
+    /// Whether the client wants the message. If not, it is acknowledged.
+    fn accepts(&self, _index: u64, _content: &Self::Content) -> bool {
+        true
+    }
+
+    /// Overrides the credit of a poll that has messages: whether it takes this one too, as the attempt with this number.
+    fn takes(&self, _index: u64, _attempt: u32) -> Option<bool> {
+        None
+    }
+
+    /// Queues a message for the client.
+    fn deliver(&mut self, receipt: Receipt, content: Self::Content);
+
+    /// Ends a poll. `read_error` is set if a failed read has left it without messages.
+    fn end(&mut self, _stats: &Stats, _read_error: Option<&str>) {}
+}
+
+/// Stores dead letters elsewhere, and then has [`super::Queue::dead_letter_stored`] called with each index.
+pub type DeadLetterSink<C> = Box<dyn FnMut(Vec<(u64, C, DeathReason)>) + Send + Sync>;
+
+/// The holder of deliveries, such as a link, and an id within it.
+pub type ConsumerId = (u64, u64);
+
+/// The credit and options of a consumer or poll.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Demand {
+    /// The messages that it may be sent.
+    pub messages: u32,
+    /// The bytes that it may be sent. A consumer's last message and a poll's first may exceed them.
+    pub bytes: i64,
+    /// The time after which an unsettled delivery fails.
+    pub lease_ms: Option<u64>,
+    /// Consumers of a lower priority get only the messages that this one has no credit for.
     pub priority: i64,
-    /// The number of messages that it may be sent.
-    pub credit: u32,
-    /// Where it starts in a stream.
-    #[serde(default)]
-    pub start: Option<Start>,
 }
 
-/// The first message of a stream's consumer.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Start {
-    /// The one with this index, or the nearest that exists. The highest index means the next new message.
-    Index(u64),
-    /// The latest one.
-    Last,
-    /// The first one from this time on, in milliseconds since 1970.
-    Time(u64),
-}
-
-/// The conditions of a deletion.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct DeleteIf {
-    /// The queue has no consumer.
-    pub unused: bool,
-    /// The queue has no ready message.
-    pub empty: bool,
+/// The delivery that a request refers to.
+#[derive(Clone, Copy, Debug)]
+pub enum Claim {
+    /// The current one, if this holder has it.
+    Holder(u64),
+    /// The latest one, if it has this number.
+    Attempt(u32),
 }
 
 /// The end of a delivery.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// The message is removed.
     Ack,
-    /// The message is removed and dead-lettered.
+    /// The attempt has failed. The message returns to its place, at the given time if there is one.
+    Release(Option<u64>),
+    /// The message is dead-lettered.
     Reject,
-    /// The message returns to its place, and counts as delivered.
-    Requeue,
-    /// The message returns to its place, and no client has seen it.
+    /// No client has seen the message, so the attempt does not count.
     Unsent,
-    /// The client has left while it held an older message too. This never exceeds the delivery limit. It needs cluster level 8.
+    /// The client has left, perhaps because of another message. Only a first attempt counts, to mark the redelivery, and never as the last one.
     Interrupted,
 }
 
+/// Why a message is dead-lettered.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum DeathReason {
+    /// A consumer rejected it.
+    Rejected,
+    /// Its time to live has passed.
+    Expired,
+    /// The queue was full.
+    Overflow,
+    /// It was delivered too often.
+    DeliveryLimit,
+}
+
+/// The state of a message that was delivered at least once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum State {
+    /// It waits for a consumer.
+    Ready,
+    /// A client has it until this deadline.
+    Held(u64),
+    /// It becomes ready at this time.
+    Deferred(u64),
+    /// It waits to be dead-lettered.
+    Dying(DeathReason),
+}
+
+/// The part of a message's state that the host stores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Record {
+    /// The number of its deliveries.
+    pub attempts: u32,
+    /// Its state.
+    pub state: State,
+}
+
+/// The effects that the host must apply and clear.
+#[derive(Default)]
+pub struct Changes {
+    /// The messages to acknowledge.
+    pub finished: Vec<u64>,
+    /// The messages whose attempts have failed.
+    pub failed: Vec<u64>,
+    /// The pages whose records have changed.
+    pub pages: BTreeSet<u64>,
+}
+
+impl Changes {
+    /// Discards the effects, for a host that stores no records.
+    pub fn clear(&mut self) {
+        self.finished.clear();
+        self.failed.clear();
+        self.pages.clear();
+    }
+}
+
+/// The host's view of the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Supply {
+    /// The number of messages that are not inserted yet.
+    pub unscanned: u64,
+    /// Whether that number may include messages which are not ready.
+    pub is_inexact: bool,
+    /// Messages below this index may have been delivered without a record.
+    pub uncertain_below: u64,
+    /// Messages from this index on must not be delivered yet.
+    pub horizon: Option<u64>,
+    /// Whether a rate limit or an administrator has stopped deliveries.
+    pub is_paused: bool,
+}
+
+/// Why [`super::Queue::advance`] has stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Need {
+    /// It waits for a message, a consumer or a timer.
+    Nothing,
+    /// It needs further messages of the log.
+    Scan,
+    /// It can use further messages of the log, but does not wait for them.
+    ScanAhead,
+    /// It needs the content of [`super::Queue::wanted`].
+    Load,
+    /// It would deliver a message beyond [`Supply::horizon`].
+    Horizon,
+    /// It would deliver a message, but is paused.
+    Resume,
+    /// It has more to do after other work has had a turn.
+    Turn,
+}
+
 /// The counts of a queue.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stats {
-    /// Messages that wait for a consumer.
+    /// Messages that wait for a consumer, and not for their key.
     pub ready: u64,
-    /// Messages that were delivered and are not settled.
-    pub unacked: u64,
+    /// The size of those that are inserted.
+    pub ready_bytes: u64,
+    /// Messages that clients hold.
+    pub held: u64,
+    /// Messages that wait for a retry, or for their delivery time.
+    pub deferred: u64,
+    /// Messages that wait for dead-lettering.
+    pub dying: u64,
     /// Consumers.
     pub consumers: u64,
-    /// Messages that have arrived.
-    #[serde(default)]
-    pub published: Flow,
-    /// Deliveries.
-    #[serde(default)]
-    pub delivered: Flow,
-    /// Acknowledgements.
-    #[serde(default)]
-    pub acked: Flow,
+    /// Waiting polls.
+    pub polls: u64,
+
+    /// Deliveries that were released.
+    pub released: u64,
+    /// Deliveries that have passed their deadline, except restored ones that no client has claimed.
+    pub timed_out: u64,
+    /// The next deadline, retry, expiry or end of a poll.
+    pub wake_ms: Option<u64>,
 }
 
-/// A count of events since the queue was loaded.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Flow {
-    /// The count.
-    pub total: u64,
-    /// Its rise per second, over about the last 5 seconds.
-    pub rate: f64,
-}
+impl<S: Sink + ?Sized> Sink for Box<S> {
+    type Content = S::Content;
 
-/// Why an operation on a queue failed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
-pub enum QueueError {
-    /// The queue no longer exists.
-    #[error("the queue was deleted")]
-    Deleted,
-    /// The queue has an exclusive consumer, or an exclusive consumer would not be alone.
-    #[error("the queue is in exclusive use")]
-    ExclusiveConsumer,
-    /// The queue has consumers.
-    #[error("the queue is in use")]
-    InUse,
-    /// The queue has messages.
-    #[error("the queue is not empty")]
-    NotEmpty,
-    /// The queue has reached its length limit.
-    #[error("the queue is full")]
-    Full,
-    /// A quota or a policy forbids the operation, or messages cannot be read.
-    #[error("{0}")]
-    Refused(String),
-    /// The queue is moving, or the broker is stopping. Handles retry in the first case.
-    #[error("the queue is not available")]
-    Unavailable,
-}
+    fn accepts(&self, index: u64, content: &Self::Content) -> bool {
+        S::accepts(self, index, content)
+    }
 
-impl From<TopicError> for QueueError {
-    fn from(error: TopicError) -> Self {
-        match error {
-            // A namespace is also missing during a deletion that then fails.
-            TopicError::NamespaceNotFound(_)
-            | TopicError::NotReady
-            | TopicError::NotOwner(_)
-            | TopicError::Deleting(_)
-            | TopicError::SubscriptionNotFound(_)
-            | TopicError::Persistence(..)
-            | TopicError::Metadata(..) => Self::Unavailable,
-            TopicError::NotFound(_) => {
-                Self::Refused(format!("{error}, and its namespace forbids auto-creation"))
-            }
-            _ => Self::Refused(error.to_string()),
-        }
+    fn takes(&self, index: u64, attempt: u32) -> Option<bool> {
+        S::takes(self, index, attempt)
+    }
+
+    fn deliver(&mut self, receipt: Receipt, content: Self::Content) {
+        S::deliver(self, receipt, content);
+    }
+
+    fn end(&mut self, stats: &Stats, read_error: Option<&str>) {
+        S::end(self, stats, read_error);
     }
 }

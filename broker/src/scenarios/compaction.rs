@@ -2,14 +2,12 @@
 
 use super::workbench::{Pair, Subscriber, Workbench, entry, pair, raw_entry, unpack};
 use super::*;
-use geminga_broker_core::Reply;
-use geminga_broker_core::topic::snapshot::CompactionStatus;
-use geminga_broker_core::topic::{AdminRequest, LastMessage, NewEntry, SeekTarget};
 use geminga_broker_dispatch::SubscriptionType::Exclusive;
+use geminga_broker_rules::Reply;
 use geminga_broker_storage::managed_ledger::record;
+use geminga_broker_topic::snapshot::CompactionStatus;
+use geminga_broker_topic::{AdminRequest, LastMessage, NewEntry, SeekTarget};
 use geminga_common::ids::{EntryId, Position};
-use geminga_common::metadata::cluster_level::Level;
-use geminga_common::metadata::{Op, Txn};
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::{EncryptionKeys, MessageMetadata};
 
@@ -106,7 +104,7 @@ async fn the_view_has_the_latest_value_of_each_key_through_crashes() {
     }
     bench.trimmed().await;
     assert_eq!(bench.read_view().await, expected);
-    bench.server.core.start_maintenance();
+    bench.server.node.start_maintenance();
     eventually("abandoned ledgers are deleted", async || bench.keys(Keys::side_writers_prefix).await == 0)
         .await;
 }
@@ -170,7 +168,7 @@ async fn summary_bytes(bench: &Workbench) -> usize {
 
 #[tokio::test]
 async fn the_spans_of_a_large_view_stay_out_of_the_topic_record() {
-    let cluster = geminga_broker_core::testing::TestCluster::new(1);
+    let cluster = geminga_broker_node::testing::TestCluster::new(1);
     let bench = Workbench::start_in(cluster, Config::default()).await;
     let kept = compact_many_ledgers(&bench).await;
     assert!(summary_bytes(&bench).await < 20);

@@ -3,8 +3,8 @@
 use super::client::{Event as Wire, JAVA};
 use super::workbench::{Workbench, entry, pair};
 use super::*;
-use geminga_broker_core::session::Producer;
-use geminga_broker_core::testing::{Event, Recorder};
+use geminga_broker_gateway::session::Producer;
+use geminga_broker_topic::testing::{Event, Recorder};
 use geminga_proto::pulsar::MessageMetadata;
 
 async fn start() -> Workbench {

@@ -3,11 +3,11 @@
 use super::workbench::{Subscriber, Workbench, entry, pair};
 use super::*;
 use geminga_broker_catalog::DelayedDelivery;
-use geminga_broker_core::testing::Event;
-use geminga_broker_core::topic::AdminRequest;
 use geminga_broker_dispatch::SubscriptionType::{self, KeyShared, Shared};
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::side::SideLedger;
+use geminga_broker_topic::AdminRequest;
+use geminga_broker_topic::testing::Event;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::MessageMetadata;
@@ -43,7 +43,7 @@ async fn with_delayed(kind: SubscriptionType) -> (Workbench, Schedule) {
 }
 
 async fn runs(bench: &Workbench) -> Vec<SideLedger> {
-    let key = Keys::new("standalone").topic(&geminga_broker_core::testing::topic("t"));
+    let key = Keys::new("standalone").topic(&geminga_broker_node::testing::topic("t"));
     record::decode(&bench.cluster.metadata.get(&key).await.unwrap().unwrap().value).unwrap().0.side
 }
 

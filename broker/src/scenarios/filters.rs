@@ -2,10 +2,10 @@
 
 use super::workbench::{Subscriber, Workbench, entry, pair, raw_entry, unpack};
 use super::*;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::filter::FILTER_PROPERTY;
-use geminga_broker_core::topic::AdminRequest;
 use geminga_broker_dispatch::SubscriptionType::{self, Exclusive, KeyShared, Shared};
+use geminga_broker_rules::TopicError;
+use geminga_broker_rules::filter::FILTER_PROPERTY;
+use geminga_broker_topic::AdminRequest;
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::MessageMetadata;
 use std::collections::BTreeMap;

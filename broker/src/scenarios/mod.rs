@@ -29,8 +29,8 @@ use geminga_bookie_client::rpc::BookieRef;
 use geminga_broker_admin::Backend;
 use geminga_broker_admin::stats::TopicStats;
 use geminga_broker_catalog::Policies;
-use geminga_broker_core::Session;
-use geminga_broker_core::testing::TestCore;
+use geminga_broker_gateway::Session;
+use geminga_broker_node::testing::TestNode;
 use geminga_common::clock::{Clock, Mono, SystemClock};
 use geminga_common::ids::BookieId;
 use geminga_common::metadata::keys::Keys;
@@ -41,7 +41,8 @@ use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use tokio::net::TcpListener;
 
@@ -138,10 +139,10 @@ impl Server {
             crate::Listeners::plain(pulsar, listen().await),
             geminga_common::connections::ConnectionLimits::NONE,
         );
-        let TestCore { admin, .. } = TestCore::new(broker.core.clone());
+        let TestNode { admin, .. } = TestNode::new(broker.node.clone());
         // The same principal as that of the connections, so that they may use its transactions.
         let session = Session::unauthenticated(broker.core.clone(), "test".into());
-        Self { admin: Backend(admin), session, metadata, address, bookies, switches }
+        Self { admin: Backend(admin, broker.node.clone()), session, metadata, address, bookies, switches }
     }
 
     /// A connection that announces this client version.

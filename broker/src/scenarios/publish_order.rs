@@ -152,7 +152,7 @@ async fn a_producer_gets_its_receipts_before_a_quota_or_an_unload_closes_it() {
         } else {
             let topic = server.admin.0.loaded_topic(&topic()).unwrap();
             // The request is sent at once; its result is not awaited.
-            drop(topic.admin(geminga_broker_core::topic::AdminRequest::Unload));
+            drop(topic.admin(geminga_broker_topic::AdminRequest::Unload));
         }
         server.bookie(|faults| faults.hold_answers = false);
         server.bookies.release(&server.bookies.refs()[0].id);

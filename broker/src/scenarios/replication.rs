@@ -3,11 +3,11 @@
 
 use super::workbench::{Workbench, entry, pair, raw_entry};
 use geminga_broker_catalog::{InactiveDeleteMode, InactiveTopicPolicies};
-use geminga_broker_core::replication::Marker;
-use geminga_broker_core::testing::Event;
-use geminga_broker_core::topic::{AdminRequest, NewEntry};
-use geminga_broker_core::{Config, TopicError};
 use geminga_broker_dispatch::SubscriptionType::Exclusive;
+use geminga_broker_rules::replication::Marker;
+use geminga_broker_rules::{Config, TopicError};
+use geminga_broker_topic::testing::Event;
+use geminga_broker_topic::{AdminRequest, NewEntry};
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};

@@ -1,9 +1,9 @@
 //! JMS selectors on consumers and on subscriptions.
 
 use super::workbench::{Subscriber, Workbench, entry, pair, unpack};
-use geminga_broker_core::topic::{Ack, AckedId};
-use geminga_broker_core::{Config, Reply, TopicError};
 use geminga_broker_dispatch::SubscriptionType::{self, Exclusive, KeyShared, Shared};
+use geminga_broker_rules::{Config, Reply, TopicError};
+use geminga_broker_topic::{Ack, AckedId};
 use geminga_common::ids::Position;
 use geminga_proto::pulsar::MessageMetadata;
 

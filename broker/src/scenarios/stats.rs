@@ -2,11 +2,12 @@
 
 use super::*;
 use geminga_broker_admin::ApiError;
-use geminga_broker_core::testing::{TestCluster, topic as named};
+use geminga_broker_node::testing::{TestCluster, topic as named};
 
 #[tokio::test(start_paused = true)]
 async fn a_stuck_topic_blocks_neither_metrics_nor_stats() {
-    let admin = Backend(TestCluster::new(1).start(Config::default()).await.admin);
+    let server = TestCluster::new(1).start(Config::default()).await;
+    let admin = Backend(server.admin, server.node);
     admin.create_topic(&named("working")).await.unwrap();
     let stuck = named("stuck");
     let limit = Duration::from_secs(60);

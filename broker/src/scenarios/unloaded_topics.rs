@@ -29,7 +29,7 @@ fn one_hour_quota(policies: &mut Policies, policy: QuotaPolicy) {
 }
 
 async fn scan_loads_topic(server: &Server) -> bool {
-    server.admin.0.scan_unloaded_topics().await.unwrap();
+    server.admin.1.scan_unloaded_topics().await.unwrap();
     server.admin.0.loaded_topic(&topic()).is_some()
 }
 

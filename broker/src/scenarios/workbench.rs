@@ -1,18 +1,21 @@
 //! A core with all entry formats and small ledgers, which tests drive without sockets.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use geminga_broker_core::format::EntryFormats;
-use geminga_broker_core::session::{Consumer, Producer, SubscribeOptions};
-use geminga_broker_core::testing::{Event, Recorder, TestCluster, TestCore, topic};
-use geminga_broker_core::topic::snapshot::Snapshot;
-use geminga_broker_core::topic::{
+use geminga_broker_dispatch::SubscriptionType;
+use geminga_broker_gateway::session::{Consumer, Producer, SubscribeOptions};
+use geminga_broker_kafka::KafkaFormat;
+use geminga_broker_node::Node;
+use geminga_broker_node::testing::{TestCluster, TestNode, topic};
+use geminga_broker_pulsar::PulsarFormat;
+use geminga_broker_rules::format::EntryFormats;
+use geminga_broker_rules::{Config, Reply, TopicError};
+use geminga_broker_topic::loading::Plugins;
+use geminga_broker_topic::snapshot::Snapshot;
+use geminga_broker_topic::testing::{Event, Recorder};
+use geminga_broker_topic::{
     Ack, AckedId, AdminRequest, ConsumerSpec, InitialPosition, NewEntry, ProducerSpec, SequenceIds,
     TopicHandle,
 };
-use geminga_broker_core::{Config, Core, Plugins, Reply, TopicError};
-use geminga_broker_dispatch::SubscriptionType;
-use geminga_broker_kafka::KafkaFormat;
-use geminga_broker_pulsar::PulsarFormat;
 use geminga_common::ids::Position;
 use geminga_common::metadata::keys::Keys;
 use geminga_proto::batch::BatchIter;
@@ -95,7 +98,7 @@ pub(super) fn unpack(payload: &Bytes) -> Vec<Pair> {
 
 pub(super) struct Workbench {
     pub(super) cluster: TestCluster,
-    pub(super) server: TestCore,
+    pub(super) server: TestNode,
 }
 
 pub(super) struct Subscriber {
@@ -131,9 +134,9 @@ impl Workbench {
             formats: EntryFormats(vec![Arc::new(PulsarFormat), Arc::new(KafkaFormat)]),
             ..Plugins::default()
         };
-        let core =
-            Core::start(Config { ledger_entries: 7, ..config }, cluster.deps().await, plugins).await.unwrap();
-        Self { cluster, server: TestCore::new(core) }
+        let node =
+            Node::start(Config { ledger_entries: 7, ..config }, cluster.deps().await, plugins).await.unwrap();
+        Self { cluster, server: TestNode::new(node) }
     }
 
     pub(super) async fn topic(&self) -> TopicHandle {

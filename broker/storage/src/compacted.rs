@@ -21,7 +21,8 @@ use crate::codec::{Reader, put_bytes, put_position, put_varint};
 use crate::cursor::Span;
 pub use crate::managed_ledger::side::summary::{Summary, ViewTimes};
 use crate::managed_ledger::side::summary::{put_spans, read_spans};
-use crate::managed_ledger::side::{FinishedSide, Footer, Purpose, SideError, SideReader, SideWriter};
+use crate::managed_ledger::side::{FinishedSide, Purpose, SideError};
+use crate::managed_ledger::side_io::{Footer, SideReader, SideWriter};
 use crate::managed_ledger::{Entry, ReadEntry};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{HEADER_LEN, Header};
@@ -243,8 +244,7 @@ impl BlockIndex {
 mod tests {
     use super::*;
     use geminga_bookie_client::entry::Kind;
-    use geminga_common::ids::MessageIndex;
-    use geminga_common::ids::{EntryId, LedgerId};
+    use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
     use geminga_common::rng::Rng;
 
     fn at(ledger: u64, entry: u64) -> Position {

@@ -12,7 +12,8 @@
 use crate::codec::{Reader, put_position, put_varint};
 use crate::cursor::Holes;
 use crate::cursor::ack_codec::put_holes;
-use crate::managed_ledger::side::{FinishedSide, Footer, Purpose, SideError, SideReader, SideWriter};
+use crate::managed_ledger::side::{FinishedSide, Purpose, SideError};
+use crate::managed_ledger::side_io::{Footer, SideReader, SideWriter};
 use bytes::Bytes;
 use geminga_common::ids::Position;
 

@@ -6,7 +6,7 @@
 ///
 /// ```ignore
 /// impl MetadataStore for GatedStore {
-///     geminga_common::delegate_store!(inner: get list watch leases pace);
+///     crate::delegate_store!(inner: get list watch leases pace);
 ///     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> { … }
 /// }
 /// ```

@@ -4,8 +4,8 @@
 
 use crate::alloc::within_request_limits;
 use geminga_broker::catalog::{Classes, NamePattern, Pattern};
-use geminga_broker_core::filter::Filter;
-use geminga_broker_core::format::Message;
+use geminga_broker_rules::filter::Filter;
+use geminga_broker_rules::format::Message;
 use geminga_common::names::TopicName;
 
 /// The longest name of a queue or an exchange.

@@ -12,19 +12,20 @@ use geminga_bookie_client::placement::zones::ZonePlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
+use geminga_broker_amqp::queue::{Protocol, Queues};
 use geminga_broker_cluster::ownership::GatedStore;
 use geminga_broker_cluster::{Addresses, Peer};
-use geminga_broker_core::format::EntryFormats;
-use geminga_broker_core::quota_exchange::QuotaExchange;
-use geminga_broker_core::session::Admin;
-use geminga_broker_core::testing::TestCore;
-use geminga_broker_core::{Core, Deps, Plugins, Session, stuck_entries};
+use geminga_broker_gateway::session::Admin;
+use geminga_broker_gateway::{Core, Session};
 use geminga_broker_kafka::testing::GroupPort;
-use geminga_broker_lease::Leases;
 use geminga_broker_mqtt::{MqttFormat, MqttServer};
+use geminga_broker_node::quota_exchange::QuotaExchange;
+use geminga_broker_node::testing::TestNode;
+use geminga_broker_node::{Node, stuck_entries};
 use geminga_broker_pulsar::PulsarFormat;
-use geminga_broker_queue::{Protocol, Queues};
+use geminga_broker_rules::format::EntryFormats;
 use geminga_broker_storage::repair::BookieAccess;
+use geminga_broker_topic::loading::{Deps, Plugins};
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::session;
@@ -41,11 +42,11 @@ const ABSENCE: AbsenceTimeouts = AbsenceTimeouts { grace: LEASE, repair_after: D
 pub(crate) struct Broker {
     pub(crate) id: String,
     pub(crate) process: Arc<Process>,
+    pub(crate) node: Arc<Node>,
     pub(crate) core: Arc<Core>,
     pub(crate) session: Session,
     pub(crate) admin: Admin,
     pub(crate) queues: Arc<Queues>,
-    pub(crate) leases: Arc<Leases>,
     pub(crate) kafka: GroupPort,
     pub(crate) mqtt: MqttServer,
 }
@@ -128,28 +129,32 @@ impl Broker {
         let port = link::bind(&id, &process);
         let (deps, registry) = deps(&id, &process, bookies).await?;
         count_first(&deps.tasks, deps.session.generations(), |it| *it > 1, Seen::LeaseLost);
-        let formats = EntryFormats(vec![Arc::new(PulsarFormat), Arc::new(MqttFormat)]);
-        let core =
-            Core::start(plan().config.clone(), deps, Plugins { formats, ..Plugins::default() }).await.ok()?;
-        let queues = Queues::start(&core, queue_protocol);
-        let leases = Leases::start(&core);
-        let mqtt = MqttServer::start(&core);
+        let formats = EntryFormats(vec![
+            Arc::new(PulsarFormat),
+            Arc::new(MqttFormat),
+            Arc::new(geminga_broker_amqp::AmqpFormat),
+        ]);
+        let node =
+            Node::start(plan().config.clone(), deps, Plugins { formats, ..Plugins::default() }).await.ok()?;
+        let core = node.core();
+        let queues = Queues::start(core, queue_protocol);
+        let mqtt = MqttServer::start(core);
         core.rpc().transport.get_or_init(|| Box::new(Link(process.clone())));
         let kafka = GroupPort::start(core.clone(), NAMESPACE).await;
         count_first(core.tasks(), core.isolation(), |it| *it, Seen::Isolated);
-        core.follow_bookies(&registry, ABSENCE);
-        QuotaExchange::start(&core);
+        node.follow_bookies(&registry, ABSENCE);
+        QuotaExchange::start(&node);
         port.send_replace(Some(core.clone()));
-        core.start_maintenance();
-        stuck_entries::start(&core);
-        let TestCore { core, session, admin } = TestCore::new(core);
-        Some(Self { id, process, core, session, admin, queues, leases, kafka, mqtt })
+        node.start_maintenance();
+        stuck_entries::start(&node);
+        let TestNode { node, core, session, admin } = TestNode::new(node);
+        Some(Self { id, process, node, core, session, admin, queues, kafka, mqtt })
     }
 
     /// Shuts down as after SIGTERM.
     pub(crate) async fn stop(&self) {
         let stop = async {
-            self.core.drain(Duration::from_secs(3)).await;
+            self.node.drain(Duration::from_secs(3)).await;
             self.core.tasks().stop();
             self.core.tasks().join(Duration::from_millis(200)).await;
         };

@@ -10,8 +10,8 @@ use crate::sim::{below, ms, note, one_in, pause, pick, plan, sim, sleep_ms, spaw
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, pending, select};
 use geminga_bookie_client::in_memory_bookies::MemoryBookies;
+use geminga_broker_amqp::queue::Protocol;
 use geminga_broker_catalog::BundlesData;
-use geminga_broker_queue::Protocol;
 use geminga_common::metadata::{MetadataStore as _, cluster_level};
 use geminga_common::names::{NamespaceName, TopicName};
 use parking_lot::Mutex;

@@ -53,11 +53,11 @@ fn some_ways(node: Node, others: &[Node]) -> Vec<Direction> {
 }
 
 pub(crate) async fn move_bundle(via: &Broker, bundle: &Bundle, to: Option<&str>) -> Option<()> {
-    connect("move", via, async { Ok(via.admin.balancing().unload(bundle, to).await?) }).await
+    connect("move", via, async { Ok(via.node.balancing().unload(bundle, to).await?) }).await
 }
 
 pub(crate) async fn split_bundle(via: &Broker, bundle: &Bundle, at: SplitAt) -> Option<()> {
-    let children = connect("split", via, async { Ok(via.admin.balancing().split(bundle, at).await?) }).await;
+    let children = connect("split", via, async { Ok(via.node.balancing().split(bundle, at).await?) }).await;
     children.map(|_| count(Seen::BundleSplit))
 }
 
@@ -91,7 +91,7 @@ async fn inject(fault: Fault) -> Option<()> {
                 pause(100).await;
             }
         }
-        Fault::Stop if broker.admin.balancing().is_leaving() => {}
+        Fault::Stop if broker.node.balancing().is_leaving() => {}
         Fault::Stop => broker.stop().await,
         Fault::Crash => broker.process.kill(),
         Fault::CrashAll => running().iter().for_each(|it| it.process.kill()),

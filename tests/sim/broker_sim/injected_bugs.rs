@@ -2,9 +2,9 @@
 
 use crate::plan::named;
 use crate::shared::seed_runner::{Test, detect, test};
-use geminga_broker_core::injected_bugs::InjectedBug as Core;
-use geminga_broker_core::rpc::injected_bugs::InjectedBug as Rpc;
-use geminga_broker_dispatch::injected_bugs::InjectedBug as Dispatch;
+use geminga_broker_queue::injected_bugs::InjectedBug as Queue;
+use geminga_broker_rpc::injected_bugs::InjectedBug as Rpc;
+use geminga_broker_rules::injected_bugs::InjectedBug as Core;
 use geminga_common::museum::{self, InjectionGuard};
 
 const SEEDS_MAX: u64 = 40;
@@ -23,7 +23,7 @@ pub(crate) fn inject(variant: &str) -> Option<InjectionGuard> {
     let core = named(variant, &[Core::SequencesNotReplayed, Core::AbortWithoutScan, Core::SplitDropsTables]);
     core.map(|it| museum::inject(it[0]))
         .or_else(|| Some(museum::inject(named(variant, &[Rpc::FramesNotRepeated])?[0])))
-        .or_else(|| Some(museum::inject(named(variant, &[Dispatch::OneDeliveryTooMany])?[0])))
+        .or_else(|| Some(museum::inject(named(variant, &[Queue::OneDeliveryTooMany])?[0])))
 }
 
 pub(crate) fn tests() -> [Test; 5] {

@@ -10,7 +10,8 @@ use crate::process::Node;
 use crate::shared::seed_runner::{Test, Totals, run_while, test};
 use crate::sim::{Seen, check, counted, ms, note, now, pause, plan, sleep_ms};
 use futures::future::join_all;
-use geminga_broker_lease::{Event, Message, PublishOptions, Publisher, Receiver, Start, SubscribeOptions};
+use geminga_broker_gateway::{Event, Message, PublishOptions, Publisher, Receiver, SubscribeOptions};
+use geminga_broker_topic::Start;
 use geminga_common::names::SubscriptionName;
 
 pub(crate) fn tests() -> [Test; 7] {
@@ -40,8 +41,8 @@ struct Probe(Publisher, Receiver);
 
 impl Probe {
     async fn connect(broker: &Broker) -> Self {
-        let topic = broker.leases.topic(&broker.session, &topic("probe"));
-        let client = broker.leases.client("probe", "1");
+        let topic = broker.session.topic(&topic("probe"));
+        let client = broker.core.client("probe", "1");
         let name = SubscriptionName::parse("s").unwrap();
         let options = SubscribeOptions { name, durable: true, fifo: false, start: Start::Earliest };
         let mut receiver = topic.receiver(&client, options, ms(60_000)).await.unwrap();

@@ -1,7 +1,7 @@
 //! The cluster, workloads and faults of a run. A seed draws them, and the words of a variant override them.
 
 use crate::shared::child::Case;
-use geminga_broker_core::Config;
+use geminga_broker_rules::Config;
 use geminga_common::config::ByteSize;
 use geminga_common::rng::Rng;
 use std::fmt::Debug;

@@ -75,7 +75,7 @@ fn ownership_defect() -> Option<String> {
         let stored: BTreeSet<_> =
             owners().into_iter().filter(|it| it.1.process == broker.process.id).map(|it| it.0).collect();
         let served: BTreeSet<_> =
-            broker.admin.balancing().load().bundles.into_iter().map(|it| it.bundle).collect();
+            broker.node.balancing().load().bundles.into_iter().map(|it| it.bundle).collect();
         let is_current = |bundle| broker.admin.namespaces().boundaries().contains(bundle);
         if !served.is_subset(&stored) || !stored.iter().all(is_current) {
             return Some(format!("ownership: {} serves {served:?}, and owns {stored:?}", broker.id));

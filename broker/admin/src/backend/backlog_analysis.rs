@@ -2,7 +2,7 @@
 
 use super::topic_requests::Backend;
 use crate::api::{ApiError, BacklogAnalysis};
-use geminga_broker_core::topic::AdminRequest;
+use geminga_broker_topic::AdminRequest;
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
 

@@ -8,14 +8,12 @@ use crate::api::{
 use crate::stats::{InternalStats, TopicStats};
 use geminga_broker_cluster::TlsUrls;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::topic::snapshot::CompactionStatus;
-use geminga_broker_core::topic::{AdminRequest as Request, DelayedMessages, TopicHandle};
-use geminga_broker_core::usage::TenantUsage;
+use geminga_broker_node::usage::TenantUsage;
 use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_broker_topic::snapshot::CompactionStatus;
+use geminga_broker_topic::{AdminRequest as Request, DelayedMessages, TopicHandle};
 use geminga_common::error::Coded as _;
-use geminga_common::ids::EntryId;
-use geminga_common::ids::Position;
+use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::{SubscriptionName, TenantName, TopicName};
 use std::collections::BTreeMap;
 
@@ -76,12 +74,12 @@ impl Backend {
 
     /// Reads metadata, writes a message to the bookies and reads it back.
     pub async fn health(&self) -> Result<(), ApiError> {
-        self.0.health().await.map_err(|error| ApiError::Unavailable(error.to_string()))
+        self.1.health().await.map_err(|error| ApiError::Unavailable(error.to_string()))
     }
 
     /// Loads this broker's unloaded topics on which a policy has work due.
     pub async fn scan_unloaded_topics(&self) -> Result<(), ApiError> {
-        self.0
+        self.1
             .scan_unloaded_topics()
             .await
             .map_err(|error| ApiError::Unavailable(format!("{}: {error}", error.code())))
@@ -108,7 +106,7 @@ impl Backend {
 
     /// A tenant's usage in the whole cluster.
     pub async fn tenant_usage(&self, tenant: &TenantName) -> Result<TenantUsage, ApiError> {
-        let usage = self.0.tenant_usage(tenant).await;
+        let usage = self.1.tenant_usage(tenant).await;
         usage.map_err(|error| ApiError::Unavailable(format!("{}: {error}", error.code())))
     }
 
@@ -391,7 +389,7 @@ impl Backend {
     pub async fn count_messages(
         &self,
         topic: &TopicName,
-        backlog: Option<(&SubscriptionName, geminga_broker_core::topic::BacklogRange)>,
+        backlog: Option<(&SubscriptionName, geminga_broker_topic::BacklogRange)>,
     ) -> Result<crate::api::MessageCount, ApiError> {
         match backlog {
             Some((name, range)) => super::message_count::unacked(self, topic, name, range).await,

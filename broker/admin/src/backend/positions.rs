@@ -1,7 +1,7 @@
 //! Converts the positions of REST requests to the positions that a topic seeks to.
 
 use crate::api::Target;
-use geminga_broker_core::topic::{ExpireLimit, SeekTarget};
+use geminga_broker_topic::{ExpireLimit, SeekTarget};
 use geminga_common::ids::Position;
 
 /// The first entry at or after `to`. A position inside a batch selects the whole batch.

@@ -2,8 +2,8 @@
 
 use crate::stats::ReplicatorStats;
 use geminga_broker_catalog::clusters::{source_cluster, target_cluster};
-use geminga_broker_core::iso_time::iso_utc;
-use geminga_broker_core::topic::snapshot::Snapshot;
+use geminga_broker_rules::iso_time::iso_utc;
+use geminga_broker_topic::snapshot::Snapshot;
 use std::collections::BTreeMap;
 
 pub(super) fn by_cluster(topic: &Snapshot) -> BTreeMap<String, ReplicatorStats> {

@@ -6,13 +6,13 @@ use crate::stats::{
     PublisherStats, SubscriptionStats, TopicStats,
 };
 use geminga_broker_catalog::clusters::is_replicator;
-use geminga_broker_core::iso_time::{iso_java, iso_utc};
-use geminga_broker_core::session::Admin;
-use geminga_broker_core::topic::AccessMode;
-use geminga_broker_core::topic::snapshot::{
+use geminga_broker_dispatch::SubscriptionType;
+use geminga_broker_gateway::session::Admin;
+use geminga_broker_rules::iso_time::{iso_java, iso_utc};
+use geminga_broker_topic::AccessMode;
+use geminga_broker_topic::snapshot::{
     ConsumerSnapshot, PublisherSnapshot, ReadState, Snapshot, SubscriptionSnapshot,
 };
-use geminga_broker_dispatch::SubscriptionType;
 
 fn ratio(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { part / whole } else { 0.0 }

@@ -2,15 +2,16 @@
 
 use crate::api::{ApiError, ApiFuture};
 use futures::FutureExt as _;
-use geminga_broker_core::session::Admin;
-use geminga_broker_core::topic::snapshot::Snapshot;
-use geminga_broker_core::topic::{AdminRequest as Request, TopicHandle};
-use geminga_broker_core::{Reply, TopicError};
-use geminga_broker_storage::managed_ledger::ReadEntry;
-use geminga_broker_storage::managed_ledger::{LedgerStats, LedgerWindow};
+use geminga_broker_gateway::session::Admin;
+use geminga_broker_node::Node;
+use geminga_broker_rules::{Reply, TopicError};
+use geminga_broker_storage::managed_ledger::{LedgerStats, LedgerWindow, ReadEntry};
+use geminga_broker_topic::snapshot::Snapshot;
+use geminga_broker_topic::{AdminRequest as Request, TopicHandle};
 use geminga_common::error::Code;
 use geminga_common::ids::{LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for one topic to report its stats.
@@ -21,7 +22,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A topic is a non-partitioned topic or one partition. An operation loads it if necessary, and fails with
 /// [`ApiError::TopicNotFound`] if it does not exist.
 #[derive(Clone)]
-pub struct Backend(pub Admin);
+pub struct Backend(pub Admin, pub Arc<Node>);
 
 const LEDGERS_PER_REQUEST: u64 = 1024;
 

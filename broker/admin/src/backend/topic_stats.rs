@@ -4,7 +4,7 @@
 use super::topic_requests::Backend;
 use crate::api::{ApiError, StatsOptions};
 use crate::stats::{ExtendedStats, TopicStats};
-use geminga_broker_core::topic::snapshot::Snapshot;
+use geminga_broker_topic::snapshot::Snapshot;
 use geminga_common::names::TopicName;
 use std::time::Duration;
 

@@ -9,10 +9,10 @@ use crate::backend::Backend;
 use crate::response::{RestError, RestResult};
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_catalog::NamespaceError;
-use geminga_broker_core::Session;
-use geminga_broker_core::topic::{AckedId, REDRIVE_PROPERTY};
+use geminga_broker_gateway::Session;
 use geminga_broker_schema::{SchemaData, SchemaVersion};
 use geminga_broker_storage::cursor::state::BATCH_WORDS_MAX;
+use geminga_broker_topic::{AckedId, REDRIVE_PROPERTY};
 use geminga_broker_websocket::gateway::{
     EntryId as WireId, Gateway, MessageId, NewMessage, Publisher, PublisherOptions,
 };

@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use geminga_broker_auth::AuthError;
-use geminga_broker_core::Session;
+use geminga_broker_gateway::Session;
 use geminga_common::http::ConnectionInfo;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use crate::human;
 use crate::response::{HttpResponse, RestResult, empty_response, with_type};
 use axum::http::{HeaderValue, StatusCode, header};
-use geminga_broker_core::iso_time::iso_utc;
+use geminga_broker_rules::iso_time::iso_utc;
 use geminga_common::names::percent_encode;
 use minijinja::value::Serde;
 use minijinja::{Environment, context};

@@ -3,7 +3,7 @@
 use super::facts::finding;
 use crate::backend::Backend;
 use crate::human::{count, shell_word};
-use geminga_broker_core::groups::{Detail, GroupPartition, GroupQuery, GroupStatus};
+use geminga_broker_gateway::groups::{Detail, GroupPartition, GroupQuery, GroupStatus};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::Finding;
 use geminga_proto::admin::Severity::{self, Info, Warning};

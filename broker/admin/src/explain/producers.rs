@@ -4,8 +4,8 @@ use super::facts::{Facts, STALL_TIME, finding};
 use super::write_ahead_log;
 use crate::human::{count, duration, size};
 use geminga_bookie_client::ledgers::StorageClass;
-use geminga_broker_core::quota::RateScope;
-use geminga_broker_core::topic::snapshot::Exceeded;
+use geminga_broker_rules::policies::Exceeded;
+use geminga_broker_rules::quota::RateScope;
 use geminga_proto::admin::Finding;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 

@@ -3,10 +3,10 @@
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, messages, shell_word, size};
 use geminga_broker_catalog::clusters::target_cluster;
-use geminga_broker_core::quota::RateScope;
-use geminga_broker_core::replication::{Stall, StallCause};
-use geminga_broker_core::topic::snapshot::SubscriptionSnapshot;
 use geminga_broker_dispatch::WaitReason;
+use geminga_broker_rules::quota::RateScope;
+use geminga_broker_rules::replication::{Stall, StallCause};
+use geminga_broker_topic::snapshot::SubscriptionSnapshot;
 use geminga_proto::admin::Finding;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 

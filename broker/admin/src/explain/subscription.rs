@@ -3,10 +3,10 @@
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, messages, number, shell_word, size};
 use geminga_broker_catalog::reserved::{HOLD_SUBSCRIPTION, LEASE_CONSUMER, ROCKETMQ_SUBSCRIPTION};
-use geminga_broker_core::filter::{FILTER_PROPERTY, jms_selector};
-use geminga_broker_core::quota::RateScope;
-use geminga_broker_core::topic::snapshot::SubscriptionSnapshot;
 use geminga_broker_dispatch::{ConsumerStats, SubscriptionType, WaitReason};
+use geminga_broker_rules::filter::{FILTER_PROPERTY, jms_selector};
+use geminga_broker_rules::quota::RateScope;
+use geminga_broker_topic::snapshot::SubscriptionSnapshot;
 use geminga_proto::admin::Finding;
 use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 

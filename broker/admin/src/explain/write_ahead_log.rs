@@ -2,7 +2,7 @@
 
 use super::facts::finding;
 use crate::human::size;
-use geminga_broker_core::{Slowness, WalStats};
+use geminga_broker_wal::{Slowness, Stats as WalStats};
 use geminga_proto::admin::Finding;
 use geminga_proto::admin::Severity::{Critical, Info, Warning};
 use std::time::Duration;

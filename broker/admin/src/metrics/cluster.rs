@@ -1,7 +1,7 @@
 //! Metrics of ledger repair, placement and balancing. A standalone server has none of them.
 
 use geminga_bookie_client::placement::{Degraded, PlacementStats};
-use geminga_broker_core::balancing::BalancingStats;
+use geminga_broker_node::balancing::BalancingStats;
 use geminga_broker_storage::repair::RepairStats;
 use geminga_common::metrics::{Labels, Metric, Page};
 

@@ -1,7 +1,7 @@
 //! Metrics of the consumer groups that this broker coordinates.
 
-use geminga_broker_core::MetricsLevel;
-use geminga_broker_core::groups::GroupStatus;
+use geminga_broker_gateway::groups::GroupStatus;
+use geminga_broker_rules::MetricsLevel;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::NamespaceName;
 

@@ -2,7 +2,7 @@
 //! Prometheus histogram, these are gauges of entries per minute, and are not cumulative.
 
 use super::super::stats::TopicStats;
-use geminga_broker_core::topic::snapshot::StorageRates;
+use geminga_broker_topic::storage_rates::StorageRates;
 use geminga_common::metrics::{Labels, Metric, Page};
 
 const MINUTE: f64 = 60.0;

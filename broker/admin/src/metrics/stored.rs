@@ -2,8 +2,8 @@
 
 use crate::state::Rest;
 use crate::stats::{SubscriptionStats, TopicStats};
-use geminga_broker_core::MetricsLevel;
-use geminga_broker_core::unloaded_stats::{UnloadedTopic, UnloadedTopics};
+use geminga_broker_rules::MetricsLevel;
+use geminga_broker_topic::unloaded_stats::{UnloadedTopic, UnloadedTopics};
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use super::super::stats::{SubscriptionStats, TopicStats};
 use super::{offload, replication, storage};
-use geminga_broker_core::MetricsLevel;
+use geminga_broker_rules::MetricsLevel;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::BTreeMap;

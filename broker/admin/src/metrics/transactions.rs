@@ -1,7 +1,7 @@
 //! The metrics of the transaction coordinators on this broker.
 
 use crate::stats::TopicStats;
-use geminga_broker_core::transaction::CoordinatorStats;
+use geminga_broker_rules::transaction::CoordinatorStats;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::TopicName;
 

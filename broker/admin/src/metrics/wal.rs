@@ -1,6 +1,6 @@
 //! Metrics of the write-ahead log on object storage. A broker that has not used one has none.
 
-use geminga_broker_core::WalStats;
+use geminga_broker_wal::Stats as WalStats;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_offload::cost::Kind;
 

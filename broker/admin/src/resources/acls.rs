@@ -10,7 +10,6 @@ use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission, check_role_name};
 use geminga_broker_catalog::acls::{Acl, ResourceType};
 use geminga_broker_catalog::{AclSelection, NamePattern, NamePatternError, NamespaceError, Policies};
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::NamespaceName;
 use geminga_common::tenant_pool::CpuBudget;
 use std::collections::BTreeSet;

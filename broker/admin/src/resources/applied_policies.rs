@@ -1,13 +1,16 @@
 //! The values that a topic inherits, which a read with `applied=true` returns.
 
 use super::ledger_placement::default_persistence;
-use super::policies::object;
 use super::policy_table::{NAMESPACE, Row};
+use crate::query::Query;
+use crate::request::Request;
+use crate::response::{RestError, RestResult};
 use crate::state::Rest;
 use geminga_broker_catalog::{DispatchRate, Policies, SubscribeRate, kafka_configs};
-use geminga_broker_core::schema_compatibility;
+use geminga_broker_rules::policies::schema_compatibility;
 use geminga_common::names::TopicName;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
 
 /// The value of a policy that a topic inherits: its namespace's, or else the broker's default.
 pub(super) fn inherited(rest: &Rest, topic: &TopicName, row: &Row) -> Option<Value> {
@@ -63,4 +66,22 @@ fn built_in(rest: &Rest, path: &str) -> Option<Value> {
         "subscribeRate" => json!(SubscribeRate::UNLIMITED),
         _ => return None,
     })
+}
+
+pub(super) fn object(record: &impl Serialize) -> Map<String, Value> {
+    match serde_json::to_value(record) {
+        Ok(Value::Object(map)) => map,
+        _ => Map::new(),
+    }
+}
+
+pub(super) const APPLIED: Query = Query::flag("applied", "Return the inherited value if the topic has none.");
+
+pub(super) const GLOBAL: Query = Query::flag("isGlobal", "Global policies are refused with 501.");
+
+pub(super) fn refuse_global(req: &Request) -> RestResult<()> {
+    if req.flag(GLOBAL) {
+        return Err(RestError::not_implemented("global topic policies (set the policy in each cluster)"));
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Backlog quotas of namespaces and topics.
 
-use super::policies::APPLIED;
+use super::applied_policies::APPLIED;
 use super::{namespace_path, topic_path};
 use crate::extract::{Extract, KnownNamespace, PolicyTopic};
 use crate::query::{Query, QueryKind};

@@ -9,7 +9,7 @@ use crate::route::{GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission;
 use geminga_broker_cluster::placement::Rules;
-use geminga_broker_core::SERVER_VERSION;
+use geminga_broker_rules::SERVER_VERSION;
 use geminga_common::error::Code;
 use geminga_common::names::{Bundle, percent_decode};
 use schemars::JsonSchema;

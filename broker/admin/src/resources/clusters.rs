@@ -1,6 +1,6 @@
 //! Clusters: this one, and the others that topics can be replicated to.
 
-use super::policies::object;
+use super::applied_policies::object;
 use crate::extract::Extract;
 use crate::request::{Request, typed};
 use crate::response::{EmptyOk, Json, NoContent, RestError, RestResult, names};

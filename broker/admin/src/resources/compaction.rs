@@ -8,7 +8,7 @@ use crate::response::{Json, NoContent, RestResult};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, TopicOperation};
-use geminga_broker_core::topic::snapshot::CompactionStatus as Status;
+use geminga_broker_topic::snapshot::CompactionStatus as Status;
 use geminga_common::names::TopicName;
 use geminga_proto::admin::OperationState;
 use schemars::JsonSchema;

@@ -21,7 +21,7 @@ use geminga_broker_amqp::Queues;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::inventory::{AmqpQueue, MqttSession};
 use geminga_broker_catalog::reserved::AMQP_SUBSCRIPTION;
-use geminga_broker_core::groups::{Detail, GroupQuery};
+use geminga_broker_gateway::groups::{Detail, GroupQuery};
 use geminga_common::error::Code;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 use geminga_proto::admin::{Diagnosis, Finding, Severity};

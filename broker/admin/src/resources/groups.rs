@@ -2,7 +2,7 @@
 //!
 //! A group is as visible as a subscription's stats, and deleting it needs access to the subscription of its name.
 
-use super::{namespace_path, require_level, topic_path};
+use super::{namespace_path, topic_path};
 use crate::api::ApiError;
 use crate::extract::{KnownNamespace, KnownTopic};
 use crate::query::{Query, QueryKind};
@@ -11,12 +11,11 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::groups::{
+use geminga_broker_gateway::groups::{
     Deletion, GroupQuery, GroupState, GroupStatus, OffsetChange, ResetPlan, ResetRefusal, ResetTarget,
 };
+use geminga_broker_rules::TopicError;
 use geminga_common::error::Code;
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

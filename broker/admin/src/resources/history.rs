@@ -8,12 +8,13 @@ use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission;
-use geminga_broker_core::session::Admin;
+use geminga_broker_gateway::session::Admin;
 use geminga_common::connections::ConnectionLimiter;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::sleep;
 

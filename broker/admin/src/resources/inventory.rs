@@ -13,8 +13,8 @@ use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission;
 use geminga_broker_catalog::inventory::{AmqpExchange, AmqpQueue, MqttSession, RetainedMessage};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::inventory::Page;
+use geminga_broker_gateway::inventory::Page;
+use geminga_broker_rules::TopicError;
 use geminga_common::error::Code;
 
 const PAGE_DEFAULT: usize = 100;

@@ -10,7 +10,7 @@ use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, TopicOperation};
-use geminga_broker_core::topic::BacklogRange;
+use geminga_broker_topic::BacklogRange;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::TopicName;
 

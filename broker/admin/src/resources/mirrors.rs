@@ -9,8 +9,7 @@ use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission;
 use geminga_broker_catalog::mirrors::{Mirror, MirrorStatus, Promotion};
-use geminga_broker_core::mirrors::{MirrorControl, MirrorError};
-use geminga_common::metadata::cluster_level::Level;
+use geminga_broker_gateway::mirrors::{MirrorControl, MirrorError};
 use std::sync::Arc;
 
 pub(crate) fn routes() -> Vec<Route> {

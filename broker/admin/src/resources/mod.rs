@@ -64,7 +64,7 @@ pub(super) mod websocket;
 use crate::api::ApiError;
 use crate::response::{RestError, RestResult};
 use crate::state::Rest;
-use geminga_broker_core::TopicError;
+use geminga_broker_rules::TopicError;
 use geminga_common::metadata::cluster_level::Level;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 //! A value is set by writing its JSON field and deserializing the record again, so the record's lenient
 //! parsing applies to every policy.
 
-use super::applied_policies::inherited;
+use super::applied_policies::{APPLIED, GLOBAL, inherited, object, refuse_global};
 use super::ledger_placement::check_persistence;
 use super::offload_policies::{check_object_store, sync_offload_fields};
 use super::policy_checks::{Check, check};
@@ -21,14 +21,11 @@ use geminga_broker_catalog::{
     AutoSubscriptionCreation, NamespaceError, Policies, TopicPolicies, TopicRecord, kafka_configs,
     lenient_json,
 };
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
 use serde_json::{Map, Value, json};
 
-pub(super) const APPLIED: Query = Query::flag("applied", "Return the inherited value if the topic has none.");
-pub(super) const GLOBAL: Query = Query::flag("isGlobal", "Global policies are refused with 501.");
 /// The topic policies whose value can be a query parameter of the same name.
 const IN_QUERY: [Query; 2] = [
     Query::new("messageTTL", QueryKind::Integer, "The TTL in seconds, instead of a body."),
@@ -109,13 +106,6 @@ fn topic_routes(row: &Row) -> Vec<Route> {
 
 fn find(table: &'static [Row], path: &str) -> RestResult<&'static Row> {
     table.iter().find(|row| row.path == path).ok_or_else(RestError::unknown_path)
-}
-
-pub(super) fn object(record: &impl Serialize) -> Map<String, Value> {
-    match serde_json::to_value(record) {
-        Ok(Value::Object(map)) => map,
-        _ => Map::new(),
-    }
 }
 
 /// Returns a copy of a policies record with one JSON field set or removed.
@@ -339,13 +329,6 @@ async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTop
 
 async fn remove_from_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> RestResult {
     set_topic_field(rest, req, topic, find(TOPIC, req.param("policy"))?, None).await
-}
-
-pub(super) fn refuse_global(req: &Request) -> RestResult<()> {
-    if req.flag(GLOBAL) {
-        return Err(RestError::not_implemented("global topic policies (set the policy in each cluster)"));
-    }
-    Ok(())
 }
 
 async fn set_topic_field(

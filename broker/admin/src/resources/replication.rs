@@ -2,7 +2,7 @@
 //!
 //! Requests and responses have public names, and records have [stored ones](geminga_broker_catalog::clusters::ClusterNames).
 
-use super::policies::{APPLIED, GLOBAL, refuse_global};
+use super::applied_policies::{APPLIED, GLOBAL, refuse_global};
 use super::{namespace_path, topic_path};
 use crate::api::ApiError;
 use crate::extract::{KnownNamespace, PolicyTopic, policies_of};
@@ -16,7 +16,6 @@ use crate::{every_broker, paths};
 use axum::http::StatusCode;
 use geminga_broker_auth::{Permission, PolicyOperation};
 use geminga_broker_catalog::{NamespaceError, Policies, TopicRecord};
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{Domain, NamespaceName, TenantName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Resource groups, and the group that a namespace belongs to.
 
+use super::applied_policies::object;
 use super::namespace_path;
-use super::policies::object;
 use super::tenant_quotas::limit_fields;
 use crate::extract::{Extract, KnownNamespace};
 use crate::record_schemas::Stored;

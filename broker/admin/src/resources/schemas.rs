@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::{Deleted, SchemaCompatibility};
-use geminga_broker_core::schema_compatibility;
+use geminga_broker_rules::policies::schema_compatibility;
 use geminga_broker_schema::{
     SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema, join_key_value, split_key_value,
 };

@@ -1,7 +1,8 @@
 //! The dispatch rate limit of a single subscription. It is a policy of the topic, so the subscription need
 //! not exist.
 
-use super::policies::{APPLIED, GLOBAL, object, refuse_global, unknown_fields};
+use super::applied_policies::{APPLIED, GLOBAL, object, refuse_global};
+use super::policies::unknown_fields;
 use super::topic_path;
 use crate::extract::{PolicyTopic, policies_of};
 use crate::record_schemas::Stored;

@@ -1,6 +1,6 @@
 //! The quota and the usage of a tenant. Pulsar has neither.
 
-use super::policies::object;
+use super::applied_policies::object;
 use crate::extract::Extract;
 use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
@@ -8,7 +8,7 @@ use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission;
 use geminga_broker_catalog::{NamespaceError, TenantQuota};
-use geminga_broker_core::usage::FullUsage;
+use geminga_broker_node::usage::FullUsage;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TenantName;
 use serde::Serialize;

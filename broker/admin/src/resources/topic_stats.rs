@@ -13,7 +13,7 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult, SortedJson};
 use crate::route::{GET, Route};
 use crate::state::Rest;
-use crate::stats::{ExtendedStats, InternalStats, TopicStats};
+use crate::stats::{InternalStats, TopicStats};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::names::TopicName;
 use geminga_proto::admin::PartitionedTopicMetadata;

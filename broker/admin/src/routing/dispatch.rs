@@ -18,9 +18,9 @@ use axum::http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::session::Caller;
-use geminga_broker_core::{Core, Session};
-use geminga_broker_rpc::Incoming;
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_node::Node;
+use geminga_broker_rpc::{Caller, Incoming};
 use geminga_common::connections::PortLimiters;
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 pub(crate) struct Dispatcher {
     pub(crate) core: Arc<Core>,
+    node: Arc<Node>,
     metadata_url: Arc<str>,
     pub(crate) limiters: PortLimiters,
     pub(crate) history: History,
@@ -39,13 +40,14 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     pub(crate) fn new(
-        core: Arc<Core>,
+        node: Arc<Node>,
         metadata_url: &str,
         limiters: PortLimiters,
         amqp: AmqpServer,
     ) -> Arc<Self> {
         Arc::new(Self {
-            core,
+            core: node.core().clone(),
+            node,
             metadata_url: metadata_url.into(),
             limiters,
             history: Default::default(),
@@ -63,9 +65,9 @@ impl Dispatcher {
         Ok(Rest {
             session,
             namespaces: admin.namespaces().clone(),
-            balancing: admin.balancing().clone(),
+            balancing: self.node.balancing().clone(),
             schemas: admin.schemas().clone(),
-            backend: Backend(admin),
+            backend: Backend(admin, self.node.clone()),
             redrives: self.redrives.clone(),
             history: self.history.clone(),
             forwarder: Forwarder { core: self.core.clone() },

@@ -18,7 +18,7 @@ use crate::route::{GET, Route};
 use crate::state::Rest;
 use axum::http::Method;
 use geminga_broker_auth::Permission;
-use geminga_broker_core::SERVER_VERSION;
+use geminga_broker_rules::SERVER_VERSION;
 use serde_json::Value;
 use std::sync::{LazyLock, OnceLock};
 

@@ -5,9 +5,9 @@ use super::fixture::{Server, server, server_on};
 use super::routing::{checks_by_itself, request_for};
 use crate::route::Route;
 use crate::routing::table::ROUTES;
-use geminga_broker_core::Plugins;
-use geminga_broker_core::testing::TestCluster;
-use geminga_broker_core::testing::auth::{CALLERS, Caller, Level, secure_core};
+use geminga_broker_node::testing::TestCluster;
+use geminga_broker_node::testing::auth::{CALLERS, Caller, Level, secure_node};
+use geminga_broker_topic::loading::Plugins;
 use geminga_common::names::NamespaceName;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ fn headers(caller: &Caller) -> String {
 }
 
 async fn secure_server() -> Server {
-    server_on(secure_core(&TestCluster::new(1), Plugins::default()).await).await
+    server_on(secure_node(&TestCluster::new(1), Plugins::default()).await).await
 }
 
 /// The state that shows whether a handler has run. It includes the grants, which later requests depend on.

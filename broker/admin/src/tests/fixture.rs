@@ -3,8 +3,10 @@
 use crate::server::HttpServer;
 use bytes::Bytes;
 use futures::FutureExt as _;
-use geminga_broker_core::testing::{TestCluster, TestCore, topic};
-use geminga_broker_core::{Config, Core, Deps, Plugins};
+use geminga_broker_node::Node;
+use geminga_broker_node::testing::{TestCluster, TestNode, topic};
+use geminga_broker_rules::Config;
+use geminga_broker_topic::loading::{Deps, Plugins};
 use geminga_common::clock::ManualClock;
 use geminga_common::connections::{ConnectionLimits, PortLimiters};
 use geminga_common::ids::Position;
@@ -19,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// A running server. Dropping it stops the server and its core.
 pub(super) struct Server {
     pub(super) port: u16,
-    pub(super) broker: TestCore,
+    pub(super) broker: TestNode,
 }
 
 /// Starts a server that allows every request.
@@ -30,7 +32,7 @@ pub(super) async fn server() -> Server {
 pub(super) async fn server_with(change: fn(&mut Deps)) -> Server {
     let mut deps = Deps { bookies: vec!["b1".into()], ..TestCluster::new(1).deps().await };
     change(&mut deps);
-    server_on(Core::start(Config::default(), deps, Plugins::default()).await.unwrap()).await
+    server_on(Node::start(Config::default(), deps, Plugins::default()).await.unwrap()).await
 }
 
 /// Stops the clock at 1000 ms since 1970.
@@ -45,8 +47,8 @@ pub(super) fn object_store(deps: &mut Deps) {
     deps.tier = Some(Tier::over(blobs, Default::default(), "standalone", clock, Rng::seeded(1), &deps.tasks));
 }
 
-pub(super) async fn server_on(core: Arc<Core>) -> Server {
-    Server::start(core, ConnectionLimits::NONE).await
+pub(super) async fn server_on(node: Arc<Node>) -> Server {
+    Server::start(node, ConnectionLimits::NONE).await
 }
 
 impl Drop for Server {
@@ -56,13 +58,14 @@ impl Drop for Server {
 }
 
 impl Server {
-    pub(super) async fn start(core: Arc<Core>, limits: ConnectionLimits) -> Self {
+    pub(super) async fn start(node: Arc<Node>, limits: ConnectionLimits) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let amqp = geminga_broker_amqp::AmqpServer::start(&core, &geminga_broker_lease::Leases::start(&core));
-        let server = HttpServer::new(core.clone(), "memory", PortLimiters::new(limits), amqp);
+        let core = node.core();
+        let amqp = geminga_broker_amqp::AmqpServer::start(core);
+        let server = HttpServer::new(node.clone(), "memory", PortLimiters::new(limits), amqp);
         core.tasks().spawn("http", OnFailure::Log, server.serve(vec![listener.into()], core.tasks().token()));
-        Self { port, broker: TestCore::new(core) }
+        Self { port, broker: TestNode::new(node) }
     }
 
     /// Publishes `count` entries of one message each to a topic in `public/default`.

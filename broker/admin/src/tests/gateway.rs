@@ -6,10 +6,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
 use futures::{SinkExt as _, StreamExt as _};
 use geminga_broker_catalog::{Policies, TopicRecord};
-use geminga_broker_core::testing::auth::secure_core;
-use geminga_broker_core::testing::{TestCluster, TestCore, topic};
-use geminga_broker_core::topic::AdminRequest;
-use geminga_broker_core::{Config, Core, Plugins};
+use geminga_broker_node::Node;
+use geminga_broker_node::testing::auth::secure_node;
+use geminga_broker_node::testing::{TestCluster, TestNode, topic};
+use geminga_broker_rules::Config;
+use geminga_broker_topic::AdminRequest;
+use geminga_broker_topic::loading::Plugins;
 use geminga_common::connections::ConnectionLimits;
 use geminga_common::names::NamespaceName;
 use geminga_proto::payload::encode_payload;
@@ -26,20 +28,20 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 const T: &str = "persistent/public/default/t";
 
 struct Broker {
-    core: TestCore,
+    core: TestNode,
     http: Server,
 }
 
 struct Client(WebSocketStream<TcpStream>);
 
 impl Broker {
-    async fn on(core: Arc<Core>, limits: ConnectionLimits) -> Self {
-        let http = Server::start(core.clone(), limits).await;
-        Self { core: TestCore::new(core), http }
+    async fn on(node: Arc<Node>, limits: ConnectionLimits) -> Self {
+        let http = Server::start(node.clone(), limits).await;
+        Self { core: TestNode::new(node), http }
     }
 
     async fn start() -> Self {
-        Self::on(TestCluster::new(1).start(Config::default()).await.core, ConnectionLimits::NONE).await
+        Self::on(TestCluster::new(1).start(Config::default()).await.node, ConnectionLimits::NONE).await
     }
 
     /// Opens a WebSocket, or returns the status of the refusal.
@@ -287,8 +289,8 @@ async fn a_consumer_that_does_not_read_is_paused_and_misses_nothing() {
 
 #[tokio::test]
 async fn websockets_count_as_client_connections_and_other_origins_are_refused() {
-    let core = TestCluster::new(1).start(Config::default()).await.core;
-    let broker = Broker::on(core, ConnectionLimits { pulsar: 3, http: 2 }).await;
+    let node = TestCluster::new(1).start(Config::default()).await.node;
+    let broker = Broker::on(node, ConnectionLimits { pulsar: 3, http: 2 }).await;
     let path = format!("producer/{T}");
     assert_eq!(broker.try_open(&path, Some("https://other.example")).await.err(), Some(403));
     let mut open = Vec::new();
@@ -304,7 +306,7 @@ async fn websockets_count_as_client_connections_and_other_origins_are_refused() 
 #[tokio::test]
 async fn a_token_in_the_query_works_only_for_websockets_and_until_its_grant_is_revoked() {
     let broker =
-        Broker::on(secure_core(&TestCluster::new(1), Plugins::default()).await, ConnectionLimits::NONE).await;
+        Broker::on(secure_node(&TestCluster::new(1), Plugins::default()).await, ConnectionLimits::NONE).await;
     let status = async |path| broker.try_open(path, None).await.err();
     assert_eq!(status("producer/persistent/own/ns/t").await, Some(401));
     assert_eq!(status("producer/persistent/own/ns/t?token=consumer").await, Some(403));

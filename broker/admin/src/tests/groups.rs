@@ -3,13 +3,16 @@
 use super::fixture::{Server, server_on};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
-use geminga_broker_core::groups::*;
-use geminga_broker_core::testing::auth::secure_core;
-use geminga_broker_core::testing::{TestCluster, TestCore, topic};
-use geminga_broker_core::{Config, Core, MetricsLevel, Plugins, TopicError};
+use geminga_broker_gateway::groups::*;
+use geminga_broker_node::Node;
+use geminga_broker_node::testing::auth::secure_node;
+use geminga_broker_node::testing::{TestCluster, TestNode, topic};
+use geminga_broker_rules::{Config, MetricsLevel, TopicError};
+use geminga_broker_topic::loading::Plugins;
 use geminga_common::names::{NamespaceName, TopicName};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 const GROUPS: &str = "/namespaces/public/default/groups";
@@ -86,7 +89,8 @@ impl GroupSource for Source {
     }
 }
 
-async fn serve(core: Arc<Core>) -> (Server, Arc<Source>) {
+async fn serve(node: Arc<Node>) -> (Server, Arc<Source>) {
+    let core = node.core();
     let partition = GroupPartition {
         topic: topic("t"),
         member: None,
@@ -99,12 +103,12 @@ async fn serve(core: Arc<Core>) -> (Server, Arc<Source>) {
     let group = GroupStatus { name: "g".into(), partitions: vec![partition], ..GroupStatus::default() };
     let source = Arc::new(Source { group: Mutex::new(group), ..Source::default() });
     core.register_groups(Arc::downgrade(&source) as Weak<dyn GroupSource>);
-    TestCore::new(core.clone()).admin.owner(&topic("t")).await.unwrap();
-    (server_on(core).await, source)
+    TestNode::new(node.clone()).admin.owner(&topic("t")).await.unwrap();
+    (server_on(node).await, source)
 }
 
 async fn start(config: Config) -> (Server, Arc<Source>) {
-    let (server, source) = serve(TestCluster::new(1).start(config).await.core).await;
+    let (server, source) = serve(TestCluster::new(1).start(config).await.node).await;
     server.table(&[("PUT", &format!("{TOPIC}/partitions"), "1", 204, "=")]).await;
     (server, source)
 }
@@ -207,7 +211,7 @@ async fn metrics_at_the_namespace_level_name_no_group() {
 
 #[tokio::test]
 async fn a_tenant_sees_only_the_metrics_of_its_own_groups() {
-    let (server, source) = serve(secure_core(&TestCluster::new(1), Plugins::default()).await).await;
+    let (server, source) = serve(secure_node(&TestCluster::new(1), Plugins::default()).await).await;
     *source.other.lock() = NamespaceName::parse("own/ns").ok();
     for (role, series) in [("root", 2), ("admin", 1)] {
         let (_, _, page) =

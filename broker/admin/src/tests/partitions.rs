@@ -1,8 +1,11 @@
 //! The growth and deletion of partitioned topics, including interrupted ones.
 
 use super::fixture::{Server, server_on};
-use geminga_broker_core::testing::{Recorder, TestCluster, TestCore};
-use geminga_broker_core::{Config, Core, Deps, Plugins, TopicError};
+use geminga_broker_node::Node;
+use geminga_broker_node::testing::{TestCluster, TestNode};
+use geminga_broker_rules::{Config, TopicError};
+use geminga_broker_topic::loading::{Deps, Plugins};
+use geminga_broker_topic::testing::Recorder;
 use geminga_common::names::TopicName;
 use std::time::Duration;
 
@@ -16,13 +19,13 @@ fn topic(local: &str) -> TopicName {
 
 /// Starts a server, and a broker that owns the topic `remote` and that the server cannot reach. The namespace has
 /// enough bundles that no other topic of these tests shares that owner.
-async fn two_brokers(remote: &str) -> (Server, TestCore) {
+async fn two_brokers(remote: &str) -> (Server, TestNode) {
     let cluster = TestCluster::new(1);
-    let server = server_on(cluster.start(Config::default()).await.core).await;
+    let server = server_on(cluster.start(Config::default()).await.node).await;
     server.table(&[("PUT", "/namespaces/public/wide", r#"{"bundles":{"numBundles":128}}"#, 204, "=")]).await;
     let Deps { metadata, ledgers, .. } = cluster.deps().await;
     let deps = Deps { boot: 2, ..Deps::alone(metadata, ledgers, &cluster.tasks, "127.0.0.1:2").await };
-    let other = TestCore::new(Core::start(Config::default(), deps, Plugins::default()).await.unwrap());
+    let other = TestNode::new(Node::start(Config::default(), deps, Plugins::default()).await.unwrap());
     assert_eq!(other.admin.owner(&topic(remote)).await.unwrap().name(), "127.0.0.1:2");
     (server, other)
 }

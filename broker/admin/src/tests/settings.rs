@@ -2,7 +2,7 @@
 
 use super::T;
 use super::fixture::{server, server_with, stopped_clock};
-use geminga_broker_core::testing::topic;
+use geminga_broker_node::testing::topic;
 
 #[tokio::test]
 async fn only_dynamic_settings_with_valid_values_are_accepted() {

@@ -3,11 +3,12 @@
 use super::T;
 use super::fixture::{Server, server_on};
 use futures::FutureExt as _;
-use geminga_broker_core::Config;
-use geminga_broker_core::testing::{TestCluster, topic};
+use geminga_broker_node::testing::{TestCluster, topic};
+use geminga_broker_rules::Config;
 use geminga_common::metadata::{MetaFuture, MetadataStore, Record};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 /// A metadata store whose reads can stop answering.
@@ -42,7 +43,7 @@ async fn with_backlog() -> (Server, TestCluster, Arc<Freezable>) {
     let mut cluster = TestCluster::new(1);
     let store = Arc::new(Freezable { inner: cluster.metadata, is_frozen: false.into() });
     cluster.metadata = store.clone();
-    let s = server_on(cluster.start(Config::default()).await.core).await;
+    let s = server_on(cluster.start(Config::default()).await.node).await;
     s.table(&[("PUT", &format!("{T}/t/subscription/s"), "", 204, "")]).await;
     s.publish("t", 7).await;
     s.table(&[("PUT", &format!("{T}/t/unload"), "", 204, "")]).await;
@@ -88,7 +89,7 @@ async fn the_subscriptions_of_redrives_do_not_expire() {
     ])
     .await;
     s.broker.set_policies(|policies| policies.subscription_expiration_time_minutes = Some(1)).await;
-    let backend = crate::Backend(s.broker.admin.clone());
+    let backend = crate::Backend(s.broker.admin.clone(), s.broker.node.clone());
     while backend.subscriptions(&topic("t")).await.unwrap().contains(&"s".to_owned()) {
         cluster.clock.jump(Duration::from_secs(61));
     }

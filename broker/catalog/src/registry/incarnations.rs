@@ -6,7 +6,6 @@ use super::sweep::{self, Deleted, Sweeper};
 use crate::changes::{Changes, Feed};
 use crate::error::NamespaceError;
 use futures::future::{BoxFuture, try_join_all};
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, list_all_keys};
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
-//! Keeps the log filters of release 0.2 working for code that has moved to another crate.
+//! Keeps the log filters of earlier releases working for code that has moved to another crate.
 
-/// A log target of release 0.2, and the target under which its lines appear now.
+/// A log target of an earlier release, and the target under which its lines appear now.
 const MOVED: &[(&str, &str)] = &[
     ("geminga_broker_core::auth", "geminga_broker_auth"),
     ("geminga_broker_core::bookies", "geminga_broker_cluster::bookies"),
@@ -8,6 +8,20 @@ const MOVED: &[(&str, &str)] = &[
     ("geminga_broker_core::namespace", "geminga_broker_catalog"),
     ("geminga_broker_core::placement", "geminga_broker_cluster::placement"),
     ("geminga_broker_core::record_cache", "geminga_broker_catalog::record_cache"),
+    ("geminga_broker_core::backup", "geminga_broker_node::backup"),
+    ("geminga_broker_core::balancing", "geminga_broker_node::balancing"),
+    ("geminga_broker_core::health", "geminga_broker_node::health"),
+    ("geminga_broker_core::maintenance", "geminga_broker_node::maintenance"),
+    ("geminga_broker_core::quota_exchange", "geminga_broker_node::quota_exchange"),
+    ("geminga_broker_core::usage", "geminga_broker_node::usage"),
+    ("geminga_broker_core::bundles", "geminga_broker_topic::loading::bundles"),
+    ("geminga_broker_core::cursor_logs", "geminga_broker_topic::loading::cursor_logs"),
+    ("geminga_broker_core::topics", "geminga_broker_topic::loading::topics"),
+    ("geminga_broker_core::quota", "geminga_broker_rules::quota"),
+    ("geminga_broker_core::topic", "geminga_broker_topic"),
+    ("geminga_broker_core", "geminga_broker_gateway"),
+    ("geminga_broker_lease", "geminga_broker_gateway"),
+    ("geminga_broker_queue", "geminga_broker_amqp::queue"),
     ("geminga_broker_http::gateway", "geminga_broker_websocket::gateway"),
     ("geminga_broker_http::websocket", "geminga_broker_websocket"),
     ("geminga_broker_http", "geminga_broker_admin"),

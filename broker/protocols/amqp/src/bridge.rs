@@ -1,14 +1,15 @@
 //! Converts the messages that pass between the exchange `amq.topic` and MQTT, as RabbitMQ does.
 
-use crate::format::Message;
+use crate::entry::Message;
+use crate::queue::{QueueError, Receipt};
 use crate::topology::BRIDGE;
 use crate::wire::{Properties, Property, Value};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
-use geminga_broker_core::bridge::Bridged;
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_core::{Core, TopicError};
-use geminga_broker_queue::{QueueError, Receipt};
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::bridge::Bridged;
+use geminga_broker_rules::TopicError;
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::names::NamespaceName;
 
 const REPLY_TOPIC: &str = "x-reply-to-topic";

@@ -7,8 +7,7 @@ use crate::topology::{
     check_same_queue,
 };
 use crate::wire::{Arguments, Value};
-use geminga_broker_core::Core;
-use geminga_common::metadata::cluster_level::Level;
+use geminga_broker_gateway::Core;
 use geminga_common::names::NamespaceName;
 
 /// The property of a namespace that names the type of new queues without `x-queue-type`.

@@ -3,8 +3,7 @@
 use amq_protocol::protocol::{channel, connection};
 use amq_protocol::types::ShortString;
 use geminga_broker_auth::AuthError;
-use geminga_broker_core::TopicError;
-use geminga_broker_queue::QueueError;
+use geminga_broker_rules::TopicError;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -145,16 +144,5 @@ impl From<TopicError> for Exception {
 impl From<Exception> for TopicError {
     fn from(exception: Exception) -> Self {
         if exception.closes_connection() { Self::NotReady } else { Self::Precondition(exception.text) }
-    }
-}
-
-impl From<QueueError> for Exception {
-    fn from(error: QueueError) -> Self {
-        match error {
-            QueueError::Deleted => ReplyCode::NotFound.with(error),
-            QueueError::ExclusiveConsumer => ReplyCode::AccessRefused.with(error),
-            QueueError::Unavailable => Self::unavailable(),
-            _ => Self::precondition(error),
-        }
     }
 }

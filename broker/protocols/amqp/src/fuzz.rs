@@ -1,10 +1,11 @@
 //! The entry point for the fuzz target.
 
-use crate::format::{AmqpFormat, Death, Message, cycle_queues, from_record};
+use crate::entry::Message;
+use crate::format::{AmqpFormat, Death, cycle_queues, from_record};
 use crate::topology::{QueueArguments, Row};
 use crate::wire::{FRAME_MAX, Frame, Payload, Properties, Table};
 use bytes::Bytes;
-use geminga_broker_core::format::EntryFormat as _;
+use geminga_broker_rules::format::EntryFormat as _;
 
 /// Parses bytes as a stored entry, as a row, as queue arguments, and as the frames of a client.
 pub fn run(mut bytes: &[u8]) {

@@ -2,13 +2,14 @@
 
 use crate::error::Exception;
 use crate::names::topic_of;
+use crate::queue::DeleteIf;
 use crate::topology::{Binding, Destination, QueueEntry, Request, Topology};
 use crate::vhost::{Vhost, Vhosts};
 use futures::future::{BoxFuture, join_all};
 use geminga_broker_catalog::inventory::{AmqpBinding, AmqpExchange, AmqpQueue};
-use geminga_broker_core::inventory::{Page, Source};
-use geminga_broker_core::{Core, TopicError};
-use geminga_broker_queue::DeleteIf;
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::inventory::{Page, Source};
+use geminga_broker_rules::TopicError;
 use geminga_common::names::NamespaceName;
 use std::time::Duration;
 use tokio::time::timeout;

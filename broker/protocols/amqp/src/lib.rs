@@ -5,6 +5,7 @@ mod bridge;
 mod channel;
 mod connection;
 mod declarations;
+mod entry;
 mod error;
 mod format;
 pub mod fuzz;
@@ -14,6 +15,7 @@ mod metrics;
 mod names;
 mod presence;
 mod publishing;
+pub mod queue;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -23,10 +25,10 @@ mod wire;
 mod writer;
 
 pub use declarations::{DEFAULT_TYPE_PROPERTY, exchange_types};
-pub use format::AmqpFormat;
+pub use format::{AmqpFormat, from_record};
 pub use management::{
-    Backlog, Connections, Exchanges, Management, ManagementError, Messages, Policies, QueueDeletion, Queues,
-    is_decoded_key,
+    Backlog, Connections, Exchanges, Management, ManagementError, Messages, Policies, Queues, is_decoded_key,
 };
 pub use names::ROOT_PROPERTY;
+pub use queue::DeleteIf;
 pub use server::AmqpServer;

@@ -3,7 +3,7 @@
 use geminga_broker_auth::{Principal, user_of_role};
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_catalog::reserved::AMQP_SUBSCRIPTION;
-use geminga_broker_core::escaped_topic;
+use geminga_broker_rules::escaped_topic;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName};
 use geminga_common::rng::Rng;
 use std::sync::LazyLock;

@@ -1,13 +1,12 @@
 //! Checks and routes a client's message, whether a channel or the management API publishes it.
 
 use crate::access::Access;
+use crate::entry::Message;
 use crate::error::{Exception, ReplyCode, described};
-use crate::format::Message;
 use crate::topology::{BRIDGE, EXTRA_KEYS_MAX, Routed, Targets, Topology, route};
 use crate::wire::{Properties, Property};
 use bytes::Bytes;
-use geminga_broker_core::Core;
-use geminga_common::metadata::cluster_level::Level;
+use geminga_broker_gateway::Core;
 
 /// RabbitMQ's limit for a body.
 const CHUNKED_BODY_MAX: usize = 16 << 20;

@@ -5,8 +5,7 @@ use crate::vhost::Vhosts;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::inventory::{AmqpExchange, AmqpQueue};
-use geminga_broker_core::Core;
-use geminga_broker_lease::Leases;
+use geminga_broker_gateway::Core;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::Stream;
@@ -20,8 +19,8 @@ pub struct AmqpServer(pub(crate) Arc<Vhosts>);
 impl AmqpServer {
     /// Lets this broker own queues and topologies, which every broker must do even without an AMQP port.
     #[must_use]
-    pub fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
-        let vhosts = Vhosts::start(core, leases);
+    pub fn start(core: &Arc<Core>) -> Self {
+        let vhosts = Vhosts::start(core);
         core.inventory().register::<AmqpQueue>(Arc::<Vhosts>::downgrade(&vhosts));
         core.inventory().register::<AmqpExchange>(Arc::<Vhosts>::downgrade(&vhosts));
         core.bridge().register(Kind::Amqp, Arc::<Vhosts>::downgrade(&vhosts));

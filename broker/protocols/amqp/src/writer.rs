@@ -4,7 +4,7 @@ use crate::error::{Exception, ReplyCode};
 use crate::wire::{FRAME_MIN, Output};
 use amq_protocol::protocol::connection::{AMQPMethod, Blocked, Unblocked};
 use futures::FutureExt as _;
-use geminga_broker_core::slow_store::StorageTimer;
+use geminga_broker_gateway::slow_store::StorageTimer;
 use geminga_common::byte_meter::Metered;
 use geminga_common::tls::WriteHalf;
 use std::pin::{Pin, pin};

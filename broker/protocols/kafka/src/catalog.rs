@@ -5,18 +5,20 @@
 pub(crate) use crate::configs::TopicSettings;
 use crate::refusal::UNAVAILABLE;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_catalog::reserved::Table;
 use geminga_broker_catalog::{NamespaceError, TopicDescription, TopicDirectory, TopicRecord, kafka_configs};
-use geminga_broker_core::table::{SHARDS, ShardId, Table};
-use geminga_broker_core::topology::Topology;
-use geminga_broker_core::{Core, Session, TopicError};
-use geminga_common::metadata::cluster_level::Level;
+use geminga_broker_gateway::topology::Topology;
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_rules::TopicError;
+use geminga_broker_topic::table::{SHARDS, ShardId};
 use geminga_common::names::{Domain, NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
@@ -326,8 +328,8 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use geminga_broker_core::simulated_cluster::{Cluster, elapse};
-    use geminga_broker_core::testing::topic;
+    use geminga_broker_node::simulated_cluster::{Cluster, elapse};
+    use geminga_broker_node::testing::topic;
 
     #[tokio::test(start_paused = true)]
     async fn an_unused_namespace_ends_its_watch_and_misses_no_topic() {

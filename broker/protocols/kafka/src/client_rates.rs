@@ -1,7 +1,7 @@
 //! The byte rates that the clients of a broker share when they fall under the same quota.
 
 use geminga_broker_catalog::client_quotas::QuotaEntity;
-use geminga_broker_core::session::ByteRate;
+use geminga_broker_gateway::session::ByteRate;
 use geminga_common::clock::Mono;
 use geminga_common::names::NamespaceName;
 use parking_lot::Mutex;

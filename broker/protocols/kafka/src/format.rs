@@ -6,13 +6,15 @@ use crate::batch::records;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::{Header, Kind};
+use geminga_broker_catalog::reserved::Table;
 use geminga_broker_catalog::{NamespaceError, Namespaces, kafka_configs};
-use geminga_broker_core::format::{
-    EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal, RestoredNamespace,
+use geminga_broker_rules::format::{
+    BatchSequence, EntryEncoder, EntryFormat, EntryInfo, Opaque, ReadEntry, Record, Removal,
+    RestoredNamespace,
 };
-use geminga_broker_core::table::{Rows, Table};
-use geminga_broker_core::topic::BatchSequence;
-use geminga_broker_core::transaction::ProducerTransaction;
+use geminga_broker_rules::stored_message::{QueueMessage, queue_message};
+use geminga_broker_rules::transaction::ProducerTransaction;
+use geminga_broker_topic::table::Rows;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::TopicName;
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
@@ -97,6 +99,15 @@ impl EntryFormat for KafkaFormat {
     }
 
     /// Records carry their own offsets, so removed ones need no placeholders.
+    /// The batch is not unpacked: each message has all of it. Clients acknowledge the offsets that it has no record for.
+    fn queue_messages(&self, read: &ReadEntry, out: &mut Vec<QueueMessage>) -> Result<(), Opaque> {
+        let batch = &read.entry.payload;
+        let count = read.entry.header.messages;
+        let bytes = batch.len().div_ceil(count.max(1) as usize);
+        out.extend((0..count).map(|nth| QueueMessage { bytes, ..queue_message(read, nth, batch.clone()) }));
+        Ok(())
+    }
+
     fn repack(
         &self,
         payload: &Bytes,

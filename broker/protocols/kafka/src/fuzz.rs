@@ -5,7 +5,7 @@ use crate::batch::validate::{Rules, validate};
 use crate::format::KafkaFormat;
 use crate::request::Request;
 use bytes::Bytes;
-use geminga_broker_core::format::EntryFormat as _;
+use geminga_broker_rules::format::EntryFormat as _;
 
 /// Parses a frame, without its size, as a connection does.
 ///

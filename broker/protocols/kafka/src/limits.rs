@@ -1,6 +1,6 @@
 //! The limits of a connection, which DescribeConfigs also reports.
 
-use geminga_broker_core::Config;
+use geminga_broker_rules::Config;
 use std::time::Duration;
 
 /// Kafka's default. Clients close their idle connections a little earlier.

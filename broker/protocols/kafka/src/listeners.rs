@@ -1,7 +1,7 @@
 //! Named listeners. A Kafka client cannot name a listener, so each has a port of its own.
 
 use geminga_broker_cluster::split_listener;
-use geminga_broker_core::topology::Endpoint;
+use geminga_broker_gateway::topology::Endpoint;
 use std::str::FromStr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;

@@ -5,8 +5,8 @@
 //! A standalone server is node 0 and stores neither.
 
 use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
-use geminga_broker_core::Core;
-use geminga_broker_core::topology::{Endpoint, Endpoints, Membership};
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::topology::{Endpoint, Endpoints, Membership};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::{Compare, MetaError, Op, Txn, TxnOutcome, list_all, session};
 use geminga_common::tasks::OnFailure;
@@ -190,8 +190,8 @@ async fn stay_registered(membership: &Membership, node: &Node, mut registered: u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use geminga_broker_core::Config;
-    use geminga_broker_core::testing::TestCluster;
+    use geminga_broker_node::testing::TestCluster;
+    use geminga_broker_rules::Config;
 
     #[test]
     fn the_stored_form_of_a_node_does_not_change() {

@@ -5,9 +5,9 @@ use crate::fetch::Source;
 use crate::partition_error;
 use futures::StreamExt as _;
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::session::Logs;
-use geminga_broker_core::topic::{Bounds, ProducerProgress};
+use geminga_broker_gateway::session::Logs;
+use geminga_broker_rules::{Bounds, TopicError};
+use geminga_broker_topic::ProducerProgress;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,

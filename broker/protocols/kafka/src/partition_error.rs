@@ -3,12 +3,11 @@
 use crate::batch::BatchError;
 use crate::context::Context;
 use geminga_broker_catalog::QuotaPolicy;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::topic::BatchRefusal;
+use geminga_broker_rules::TopicError;
+use geminga_broker_topic::BatchRefusal;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
-
 use std::sync::LazyLock;
 
 static READ_WARNINGS: LazyLock<LogLimiter> = LazyLock::new(LogLimiter::default);

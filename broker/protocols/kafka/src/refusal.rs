@@ -1,7 +1,7 @@
 //! The error of one item of an admin request, and its mapping from the core's errors.
 
 use geminga_broker_catalog::NamespaceError;
-use geminga_broker_core::TopicError;
+use geminga_broker_rules::TopicError;
 use geminga_common::metadata::MetaError;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;

@@ -5,8 +5,9 @@ use crate::groups::state::rows::{self, GroupRow, Key, OffsetRow};
 use crate::transactions::coordinator::new_producer_id;
 use crate::transactions::producer::Producer;
 use bytes::Bytes;
-use geminga_broker_core::format::RestoredNamespace;
-use geminga_broker_core::table::{Rows, SHARDS, Table};
+use geminga_broker_catalog::reserved::Table;
+use geminga_broker_rules::format::RestoredNamespace;
+use geminga_broker_topic::table::{Rows, SHARDS};
 use prost::Message as _;
 use uuid::Uuid;
 

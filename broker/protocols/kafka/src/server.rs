@@ -2,7 +2,6 @@
 
 use crate::apis::APIS;
 use crate::catalog::Catalog;
-use crate::connection;
 use crate::context::{Ports, Shared};
 use crate::groups::Groups;
 use crate::limits::frame_max;
@@ -10,13 +9,13 @@ use crate::listeners::{Entrance, NamedListener};
 use crate::metrics::Metrics;
 use crate::mirror::Mirrors;
 use crate::nodes::Nodes;
-use crate::share;
 use crate::transactions::Transactions;
+use crate::{connection, share};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_core::Core;
-use geminga_broker_core::topic_changes::TopicChanges;
-use geminga_broker_core::topology::Endpoints;
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::topic_changes::TopicChanges;
+use geminga_broker_gateway::topology::Endpoints;
 use geminga_common::budget::Budget;
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::listener::Listener;

@@ -7,10 +7,10 @@ use crate::listeners::Entrance;
 use crate::server::KafkaServer;
 use futures::future::BoxFuture;
 use geminga_broker_auth::{Permission, Resource};
-use geminga_broker_core::testing::Recorder;
-use geminga_broker_core::topic_changes::{ChangeResult, TopicChanges};
-use geminga_broker_core::topology::{Endpoint, Endpoints};
-use geminga_broker_core::{Core, Session};
+use geminga_broker_gateway::topic_changes::{ChangeResult, TopicChanges};
+use geminga_broker_gateway::topology::{Endpoint, Endpoints};
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_topic::testing::Recorder;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::{NamespaceName, TopicName};
 use kafka_protocol::messages::{

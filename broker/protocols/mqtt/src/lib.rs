@@ -3,7 +3,6 @@
 mod attempt;
 mod connection;
 mod events;
-mod filter_rules;
 mod format;
 pub mod fuzz;
 mod log;

@@ -3,8 +3,8 @@
 use crate::packet::UserInfo;
 use crate::reason::Reason;
 use geminga_broker_auth::Credentials;
-use geminga_broker_core::Core;
-use geminga_broker_core::session::{LoginEnded, WatchedLogin};
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::session::{LoginEnded, WatchedLogin};
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::PeerCertificate;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use geminga_broker_core::bridge::Bridged;
-use geminga_broker_core::quota::Arrival;
+use geminga_broker_gateway::bridge::Bridged;
+use geminga_broker_rules::quota::Arrival;
 use prost::encoding::{decode_varint, encode_varint};
 
 /// For each partition, the index after the messages that were confirmed at some time, as varints. It may be empty.

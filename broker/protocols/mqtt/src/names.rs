@@ -53,23 +53,6 @@ pub(crate) fn is_valid_filter(filter: &str) -> bool {
     is_valid_path(filter) && geminga_common::names::is_topic_filter(filter)
 }
 
-/// Whether a valid filter matches a name. A leading wildcard does not match a name that starts with `$`.
-pub(crate) fn matches(filter: &str, name: &str) -> bool {
-    if name.starts_with('$') && filter.starts_with(['+', '#']) {
-        return false;
-    }
-    let mut levels = name.split('/');
-    for wanted in filter.split('/') {
-        if wanted == "#" {
-            return true;
-        }
-        if !levels.next().is_some_and(|level| wanted == "+" || wanted == level) {
-            return false;
-        }
-    }
-    levels.next().is_none()
-}
-
 /// The text with which every name that matches a filter starts.
 pub(crate) fn literal_prefix(filter: &str) -> &str {
     let filter = filter.strip_suffix("/#").unwrap_or(filter);
@@ -79,6 +62,7 @@ pub(crate) fn literal_prefix(filter: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use geminga_broker_auth::mqtt_filter::matches;
 
     #[test]
     fn wildcards_take_whole_levels_of_filters_only() {

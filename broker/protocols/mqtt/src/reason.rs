@@ -2,7 +2,7 @@
 
 use crate::log::LogError;
 use geminga_broker_auth::AuthError;
-use geminga_broker_core::TopicError;
+use geminga_broker_rules::TopicError;
 
 /// The outcome of a request, or why a connection ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,12 +9,11 @@ use crate::relay;
 use crate::shard::{Access, Coordinator, Shards, group_link, shard_of};
 use crate::wire::Wire;
 use futures::future::BoxFuture;
-use geminga_broker_core::idle::Held;
-use geminga_broker_core::rpc::{Kind, PeerStream};
-use geminga_broker_core::topic::Client;
-use geminga_broker_core::{Core, TopicError};
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::idle::Held;
+use geminga_broker_rpc::{Kind, PeerStream};
+use geminga_broker_rules::{Client, TopicError};
 use geminga_common::connections::ConnectionPermit;
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::{PeerCertificate, Stream};
 use std::net::SocketAddr;
@@ -25,31 +24,6 @@ use tokio::time::{sleep, timeout};
 /// How long a client waits for its shard to have an owner before it is refused.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
 const ROUTE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// A connection as the tenant's quota sees it.
-struct Peer {
-    id: u64,
-    address: String,
-}
-
-impl Client for Peer {
-    fn id(&self) -> u64 {
-        self.id
-    }
-
-    fn address(&self) -> &str {
-        &self.address
-    }
-
-    fn version(&self) -> &str {
-        "mqtt"
-    }
-
-    /// A server cannot ping, so a client counts as alive while it is connected.
-    fn probe(&self, _: Duration) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(true))
-    }
-}
 
 /// The details of a connection before its first byte.
 struct Arrival<'a> {
@@ -165,7 +139,7 @@ impl MqttServer {
         }
         let access = Access::new(login.watched.session().clone(), namespace.clone(), &connect.client_id)?;
         arrival.permit.set_active();
-        let peer: Arc<dyn Client> = Arc::new(Peer { id: core.next_id(), address: address.clone() });
+        let peer = core.client(&address, "mqtt");
         let quota = access.identity.admit(namespace.tenant(), &peer).await?;
         let listed = arrival.permit.connection();
         listed.set_name(&connect.client_id);

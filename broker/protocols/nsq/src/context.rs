@@ -3,11 +3,9 @@
 use crate::metrics::Metrics;
 use crate::names::Name;
 use crate::nodes::Nodes;
-use geminga_broker_core::{Core, Session};
-use geminga_broker_lease::{LeaseError, Leases, Topic};
+use geminga_broker_gateway::{Core, Session, Topic};
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::log_limit::LogLimiter;
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;
 use std::sync::Arc;
@@ -15,7 +13,6 @@ use std::sync::Arc;
 /// The state that all connections share.
 pub(crate) struct Shared {
     pub(crate) core: Arc<Core>,
-    pub(crate) leases: Arc<Leases>,
     pub(crate) nodes: Arc<Nodes>,
     pub(crate) metrics: Arc<Metrics>,
     /// In seconds since 1970.
@@ -25,7 +22,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
+    pub(crate) fn new(core: &Arc<Core>) -> Self {
         let metrics = Arc::<Metrics>::default();
         let addresses = core.addresses();
         let counters = metrics.clone();
@@ -33,7 +30,6 @@ impl Shared {
         let has_port = !addresses.nsq.is_empty() || !addresses.nsq_http.is_empty();
         Self {
             core: core.clone(),
-            leases: leases.clone(),
             nodes: Nodes::start(core),
             metrics,
             start_time: core.clock().wall_ms() / 1000,
@@ -69,7 +65,7 @@ impl<'a> Context<'a> {
         listed.identify("nsq", &session.principal().role());
     }
 
-    pub(crate) async fn topic(self, session: &Session, name: &Name) -> Result<Topic, LeaseError> {
-        Ok(self.shared.leases.topic(session, &name.topic(self.namespace)))
+    pub(crate) fn topic(self, session: &Session, name: &Name) -> Topic {
+        session.topic(&name.topic(self.namespace))
     }
 }

@@ -1,8 +1,8 @@
 //! The errors of the TCP protocol and of the HTTP routes, and the mapping of other errors to them.
 
 use geminga_broker_auth::AuthError;
-use geminga_broker_core::TopicError;
-use geminga_broker_lease::LeaseError;
+use geminga_broker_gateway::GatewayError;
+use geminga_broker_rules::TopicError;
 use hyper::StatusCode;
 use std::fmt::Display;
 
@@ -35,10 +35,10 @@ impl Code {
     }
 
     /// Uses this code unless the cause has a more specific one.
-    pub(crate) fn because(self, cause: LeaseError) -> ProtocolError {
+    pub(crate) fn because(self, cause: GatewayError) -> ProtocolError {
         match cause {
-            LeaseError::Forbidden(_) => Self::UNAUTHORIZED.with(cause),
-            LeaseError::TooLarge(_) => Self::BAD_MESSAGE.with(cause),
+            GatewayError::Forbidden(_) => Self::UNAUTHORIZED.with(cause),
+            GatewayError::TooLarge(_) => Self::BAD_MESSAGE.with(cause),
             _ => self.with(cause),
         }
     }
@@ -95,23 +95,23 @@ impl HttpError {
     /// Converts a failure of the REST API.
     pub(crate) fn of_rest((status, reason): (u16, String)) -> Self {
         Self::from(match status {
-            401 | 403 => LeaseError::Forbidden(reason),
-            404 => LeaseError::TopicNotFound(reason),
-            400..500 => LeaseError::Refused(reason),
-            _ => LeaseError::Unavailable(reason),
+            401 | 403 => GatewayError::Forbidden(reason),
+            404 => GatewayError::TopicNotFound(reason),
+            400..500 => GatewayError::Refused(reason),
+            _ => GatewayError::Unavailable(reason),
         })
     }
 }
 
-impl From<LeaseError> for HttpError {
-    fn from(error: LeaseError) -> Self {
+impl From<GatewayError> for HttpError {
+    fn from(error: GatewayError) -> Self {
         let (status, message) = match error {
-            LeaseError::Forbidden(_) => (StatusCode::FORBIDDEN, "FORBIDDEN"),
-            LeaseError::TopicNotFound(_) => (StatusCode::NOT_FOUND, "TOPIC_NOT_FOUND"),
-            LeaseError::SubscriptionNotFound(_) => (StatusCode::NOT_FOUND, "CHANNEL_NOT_FOUND"),
-            LeaseError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "MSG_TOO_BIG"),
-            LeaseError::Quota(_) => (StatusCode::TOO_MANY_REQUESTS, "QUOTA_EXCEEDED"),
-            LeaseError::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE"),
+            GatewayError::Forbidden(_) => (StatusCode::FORBIDDEN, "FORBIDDEN"),
+            GatewayError::TopicNotFound(_) => (StatusCode::NOT_FOUND, "TOPIC_NOT_FOUND"),
+            GatewayError::SubscriptionNotFound(_) => (StatusCode::NOT_FOUND, "CHANNEL_NOT_FOUND"),
+            GatewayError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "MSG_TOO_BIG"),
+            GatewayError::Quota(_) => (StatusCode::TOO_MANY_REQUESTS, "QUOTA_EXCEEDED"),
+            GatewayError::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE"),
             _ => (StatusCode::BAD_REQUEST, "INVALID_REQUEST"),
         };
         Self::new(status, message).with(error)
@@ -120,7 +120,7 @@ impl From<LeaseError> for HttpError {
 
 impl From<TopicError> for HttpError {
     fn from(error: TopicError) -> Self {
-        LeaseError::from(error).into()
+        GatewayError::from(error).into()
     }
 }
 
@@ -128,7 +128,7 @@ impl From<AuthError> for HttpError {
     fn from(error: AuthError) -> Self {
         match error {
             AuthError::Refused(_) => Self::new(StatusCode::UNAUTHORIZED, "AUTH_FAILED").with(error),
-            AuthError::Unavailable(_) => LeaseError::Unavailable(error.to_string()).into(),
+            AuthError::Unavailable(_) => GatewayError::Unavailable(error.to_string()).into(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The counters of the NSQ protocol.
 
-use geminga_broker_core::Counter;
+use geminga_broker_rules::Counter;
 use geminga_common::metrics::{Labels, Page};
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! The names of topics and channels.
 
-use geminga_broker_core::escaped_topic;
+use geminga_broker_rules::escaped_topic;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName, percent_decode};
 
 const LENGTH_MAX: usize = 64;

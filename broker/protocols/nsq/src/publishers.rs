@@ -4,9 +4,8 @@ use crate::context::Context;
 use crate::names::Name;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::Session;
-use geminga_broker_core::topic::Client;
-use geminga_broker_lease::{LeaseError, Message, PublishOptions, Published, Publisher};
+use geminga_broker_gateway::{GatewayError, Message, PublishOptions, Published, Publisher, Session};
+use geminga_broker_rules::Client;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use std::time::Duration;
 const OPEN_MAX: usize = 1024;
 
 /// Completes when the messages are durable.
-pub(crate) type Stored = BoxFuture<'static, Result<Published, LeaseError>>;
+pub(crate) type Stored = BoxFuture<'static, Result<Published, GatewayError>>;
 
 pub(crate) struct Publishers<'a> {
     cx: Context<'a>,
@@ -49,7 +48,7 @@ impl<'a> Publishers<'a> {
         topic: &Name,
         bodies: Vec<Bytes>,
         delay: Duration,
-    ) -> Result<Stored, LeaseError> {
+    ) -> Result<Stored, GatewayError> {
         let cx = self.cx;
         let publisher = match self.open.get(topic) {
             Some(publisher) => publisher,
@@ -68,10 +67,9 @@ impl<'a> Publishers<'a> {
         session: &Session,
         client: &Arc<dyn Client>,
         topic: &Name,
-    ) -> Result<&Publisher, LeaseError> {
+    ) -> Result<&Publisher, GatewayError> {
         let keeps_for_first_channel = !topic.is_ephemeral();
-        let publisher =
-            self.cx.topic(session, topic).await?.publisher(client, keeps_for_first_channel).await?;
+        let publisher = self.cx.topic(session, topic).publisher(client, keeps_for_first_channel).await?;
         if self.must_evict_for(topic) {
             self.open.extract_if(|_, _| true).next();
         }

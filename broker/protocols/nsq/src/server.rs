@@ -1,12 +1,10 @@
 //! The entry point for the broker.
 
 use crate::context::{Context, Shared};
-use crate::http;
-use crate::tcp;
+use crate::{http, tcp};
 use futures::future::BoxFuture;
-use geminga_broker_core::Core;
-use geminga_broker_core::topic_changes::TopicChanges;
-use geminga_broker_lease::Leases;
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::topic_changes::TopicChanges;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::{Acceptor, Stream};
@@ -21,8 +19,8 @@ pub struct NsqServer(Arc<Shared>);
 impl NsqServer {
     /// Lets other brokers ask for this broker's NSQ ports.
     #[must_use]
-    pub fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
-        Self(Arc::new(Shared::new(core, leases)))
+    pub fn start(core: &Arc<Core>) -> Self {
+        Self(Arc::new(Shared::new(core)))
     }
 
     /// Serves one connection of the TCP protocol until it ends. With `tls`, the client may ask for TLS in

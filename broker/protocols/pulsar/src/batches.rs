@@ -1,7 +1,7 @@
 //! Unpacks and repacks Pulsar entries, for compaction, filters and deduplication.
 
 use bytes::{Bytes, BytesMut};
-use geminga_broker_core::format::{Message, Opaque, Remainder, Removal, UndeclaredIds};
+use geminga_broker_rules::format::{Message, Opaque, Remainder, Removal, UndeclaredIds};
 use geminga_common::checksum::crc32c;
 use geminga_proto::compression::{compress, decompress};
 use geminga_proto::member_view::{COMPACTED_OUT, MemberView, PropertiesView};
@@ -81,7 +81,7 @@ fn is_empty(parts: &MessageParts, view: &MetadataView<'_>) -> bool {
         || (is_encoded && view.uncompressed_size == 0 && !view.is_chunk() && declares_size())
 }
 
-/// Implements [`geminga_broker_core::format::EntryFormat::unpack`].
+/// Implements [`geminga_broker_rules::format::EntryFormat::unpack`].
 pub(crate) fn unpack(
     payload: &Bytes,
     count: u32,
@@ -111,7 +111,7 @@ fn batching_key<'a>(ordering_key: Option<&'a [u8]>, partition_key: Option<&'a st
     ordering_key.or(partition_key.map(str::as_bytes)).unwrap_or_default()
 }
 
-/// Implements [`geminga_broker_core::format::EntryFormat::undeclared_ids`].
+/// Implements [`geminga_broker_rules::format::EntryFormat::undeclared_ids`].
 pub(crate) fn undeclared_ids(payload: &Bytes, count: u32) -> Option<UndeclaredIds> {
     let parts = parse_payload(payload.clone()).ok()?;
     let view = MetadataView::parse(parts.metadata()).ok().filter(|it| it.highest_sequence_id.is_none())?;
@@ -151,7 +151,7 @@ fn sequence_ids(plain: &[u8], count: u32) -> Option<Vec<i64>> {
     members(plain, count).map(|(_, member)| Sequence::decode(encoded_metadata(&member)?).ok()?.id).collect()
 }
 
-/// Implements [`geminga_broker_core::format::EntryFormat::without_stored`].
+/// Implements [`geminga_broker_rules::format::EntryFormat::without_stored`].
 pub(crate) fn without_stored(
     payload: &Bytes,
     count: u32,
@@ -186,7 +186,7 @@ fn metadata_of(member: &MemberView<'_>) -> Option<SingleMessageMetadata> {
     SingleMessageMetadata::decode(encoded_metadata(member)?).ok()
 }
 
-/// Implements [`geminga_broker_core::format::EntryFormat::repack`].
+/// Implements [`geminga_broker_rules::format::EntryFormat::repack`].
 pub(crate) fn repack(
     payload: &Bytes,
     count: u32,

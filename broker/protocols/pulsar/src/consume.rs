@@ -5,14 +5,14 @@ use crate::context::{Context, End, parse_enum, parse_topic};
 use crate::peer::{ConsumerSlot, OpenRequest, Peer};
 use crate::wire_error::server_error;
 use crate::{respond, schemas};
-use geminga_broker_core::filter::jms_selector;
-use geminga_broker_core::iso_time::iso_utc;
-use geminga_broker_core::session::{Consumer, SubscribeOptions};
-use geminga_broker_core::topic::snapshot::ConsumerStats;
-use geminga_broker_core::topic::{Ack, AckedId, ConsumerSpec, InitialPosition, LastMessage, SeekTarget};
-use geminga_broker_core::{Reply, TopicError};
 use geminga_broker_dispatch::{HashRange, KeySharedMode, SubscriptionType};
+use geminga_broker_gateway::session::{Consumer, SubscribeOptions};
+use geminga_broker_rules::filter::jms_selector;
+use geminga_broker_rules::iso_time::iso_utc;
+use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_schema::SchemaType;
+use geminga_broker_topic::snapshot::ConsumerStats;
+use geminga_broker_topic::{Ack, AckedId, ConsumerSpec, InitialPosition, LastMessage, SeekTarget};
 use geminga_common::ids::{ConsumerId, EntryId, LedgerId, Position, RequestId};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::retry::Backoff;
@@ -112,7 +112,7 @@ pub(crate) fn spec(
         exposes_entry_metadata && peer.handshake().is_some_and(|it| it.supports_entry_metadata);
     Ok(ConsumerSpec {
         client: peer.clone(),
-        sink: Arc::new(PulsarConsumerSink {
+        sink: Some(Arc::new(PulsarConsumerSink {
             peer: peer.clone(),
             id,
             request,
@@ -122,7 +122,7 @@ pub(crate) fn spec(
                 .schema
                 .as_ref()
                 .is_some_and(|schema| SchemaType(schema.r#type) == SchemaType::AUTO_CONSUME),
-        }),
+        })),
         id: id.0,
         name: command.consumer_name.clone().unwrap_or_default(),
         subscription: SubscriptionName::parse(&command.subscription)

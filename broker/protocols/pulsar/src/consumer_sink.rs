@@ -5,15 +5,13 @@ use crate::peer::{ConsumerSlot, Peer};
 use crate::respond;
 use crate::write_scheduler::FULL_BYTES;
 use bytes::BytesMut;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::topic::{
-    ConsumerClosed, ConsumerSink, DeliveredEntry, DeliveryInfo, NewOwner, Wake,
-};
+use geminga_broker_rules::TopicError;
+use geminga_broker_topic::{ConsumerClosed, ConsumerSink, DeliveredEntry, DeliveryInfo, NewOwner, Wake};
 use geminga_common::ids::{ConsumerId, RequestId};
 use geminga_proto::broker_entry::BrokerEntry;
 use geminga_proto::encode::{self, MessageHeader};
+use geminga_proto::pulsar as wire;
 use geminga_proto::pulsar::base_command::Type;
-use geminga_proto::pulsar::{self as wire};
 use std::sync::Arc;
 
 pub(crate) struct PulsarConsumerSink {

@@ -3,7 +3,8 @@
 use crate::peer::Peer;
 use crate::relay::{RelayError, Upstream};
 use geminga_broker_auth::AuthError;
-use geminga_broker_core::{Core, Session, TopicError};
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_rules::TopicError;
 use geminga_common::names::TopicName;
 use geminga_common::open_connection::OpenConnection;
 use geminga_common::tasks::OnFailure;

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use geminga_bookie_client::entry::Header;
-use geminga_broker_core::format::{EntryEncoder, Opaque, Record};
+use geminga_broker_rules::format::{EntryEncoder, Opaque, Record};
 use geminga_broker_schema::SchemaVersion;
 use geminga_proto::compression::{UNCOMPRESSED_BYTES_MAX, compress, decompress};
 use geminga_proto::member_view::{COMPACTED_OUT, PropertiesView};
@@ -42,7 +42,7 @@ struct EventTime {
     ms: u64,
 }
 
-/// Implements [`geminga_broker_core::format::EntryFormat::join`]. Each chunk has the metadata of the whole message.
+/// Implements [`geminga_broker_rules::format::EntryFormat::join`]. Each chunk has the metadata of the whole message.
 pub(crate) fn join(chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
     let mut metadata = MessageMetadata::default();
     let mut body = Vec::with_capacity(chunks.iter().map(Bytes::len).sum());
@@ -64,7 +64,7 @@ pub(crate) fn join(chunks: Vec<Bytes>) -> Result<Bytes, Opaque> {
     Ok(out.freeze())
 }
 
-/// Implements [`geminga_broker_core::format::EntryFormat::split`].
+/// Implements [`geminga_broker_rules::format::EntryFormat::split`].
 pub(crate) fn split(record: &Record<'_>, id: u64, publish_ms: u64, bytes_max: usize) -> Vec<Bytes> {
     let (key, is_base64) = record.key.map(text).unzip();
     let value = record.value.unwrap_or_default();
@@ -90,7 +90,7 @@ pub(crate) fn split(record: &Record<'_>, id: u64, publish_ms: u64, bytes_max: us
     (0..).zip(value.chunks(bytes_max)).map(encode).collect()
 }
 
-/// Implements [`geminga_broker_core::format::EntryFormat::decode`].
+/// Implements [`geminga_broker_rules::format::EntryFormat::decode`].
 pub(crate) fn decode(payload: &Bytes, count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
     let parts = parse_payload(payload.clone()).map_err(malformed)?;
     let view = MetadataView::parse(parts.metadata()).map_err(malformed)?;

@@ -4,14 +4,17 @@ use crate::{batches, conversion};
 use base64::Engine as _;
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_core::format::{
-    EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, Record, Remainder, Removal, UndeclaredIds,
-};
-use geminga_broker_core::replication::SourcePosition;
-use geminga_broker_core::topic::SequenceIds;
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_dispatch::hashing::sticky_hash;
+use geminga_broker_gateway::entry as native;
+use geminga_broker_rules::format::{
+    EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, ReadEntry, Record, Remainder, Removal,
+    UndeclaredIds,
+};
+use geminga_broker_rules::replication::SourcePosition;
+use geminga_broker_rules::stored_message::QueueMessage;
 use geminga_broker_schema::SchemaVersion;
+use geminga_broker_topic::SequenceIds;
 use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
 use geminga_proto::metadata_view::MetadataView;
@@ -24,6 +27,14 @@ use prost::Message as _;
 pub struct PulsarFormat;
 
 impl EntryFormat for PulsarFormat {
+    fn queue_messages(&self, read: &ReadEntry, out: &mut Vec<QueueMessage>) -> Result<(), Opaque> {
+        native::queue_messages(read, out)
+    }
+
+    fn queueing_cost(&self, read: &ReadEntry) -> usize {
+        native::queueing_cost(read)
+    }
+
     fn kind(&self) -> Kind {
         Kind::Messages
     }

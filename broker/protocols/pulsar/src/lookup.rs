@@ -4,7 +4,7 @@ use crate::context::{Context, parse_topic};
 use crate::respond;
 use crate::wire_error::lookup_error;
 use geminga_broker_catalog::{DomainMode, NamespaceError, Pattern, filter_topics, topics_hash};
-use geminga_broker_core::TopicError;
+use geminga_broker_rules::TopicError;
 use geminga_common::ids::RequestId;
 use geminga_common::low_priority::Stopped;
 use geminga_common::names::{NamespaceName, TopicName};

@@ -6,7 +6,7 @@
 
 use crate::write_scheduler::{Reservation, WRITABLE_BYTES, WriteScheduler};
 use bytes::{Bytes, BytesMut};
-use geminga_broker_core::topic::{Wake, WriteGrant};
+use geminga_broker_topic::{Wake, WriteGrant};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -7,8 +7,8 @@
 use crate::client_detection::ClientLibrary;
 use crate::outbox::{Outbox, UNREAD_MAX};
 use futures::future::BoxFuture;
-use geminga_broker_core::session::{Consumer, Producer};
-use geminga_broker_core::topic::Client;
+use geminga_broker_gateway::session::{Consumer, Producer};
+use geminga_broker_rules::Client;
 use geminga_common::clock::Mono;
 use geminga_common::ids::{ConsumerId, ProducerId, RequestId};
 use parking_lot::{Mutex, MutexGuard};

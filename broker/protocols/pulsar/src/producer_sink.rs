@@ -7,9 +7,10 @@
 use crate::peer::{Attached, Peer, ProducerSlot, Slots};
 use crate::rejection::{Reason, reject};
 use crate::respond;
-use geminga_broker_core::session::Producer;
-use geminga_broker_core::topic::{Activation, NewOwner, ProducerSink, Rejection, SequenceIds};
-use geminga_broker_core::{Core, TopicError};
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::session::Producer;
+use geminga_broker_rules::TopicError;
+use geminga_broker_topic::{Activation, NewOwner, ProducerSink, Rejection, SequenceIds};
 use geminga_common::clock::Clock;
 use geminga_common::ids::{Position, ProducerId, RequestId};
 use geminga_proto::encode;

@@ -7,7 +7,7 @@
 use crate::client_detection::ClientLibrary;
 use crate::peer::{Peer, ProducerSlot};
 use crate::respond;
-use geminga_broker_core::topic::Rejection;
+use geminga_broker_topic::Rejection;
 use geminga_common::clock::Mono;
 use geminga_common::ids::{ProducerId, RequestId};
 use geminga_proto::pulsar::ServerError;

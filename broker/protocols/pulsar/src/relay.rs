@@ -6,7 +6,7 @@
 
 use bytes::BufMut as _;
 use geminga_broker_cluster::{Peer, authority};
-use geminga_broker_core::Core;
+use geminga_broker_gateway::Core;
 use geminga_broker_rpc::{Link, Rpc, Service};
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::error::Code;
@@ -19,7 +19,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The size of the buffer for each direction.

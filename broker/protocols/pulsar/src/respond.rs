@@ -3,10 +3,10 @@
 use crate::peer::{ClientRoute, Peer};
 use crate::wire_error::request_error;
 use bytes::{Bytes, BytesMut};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::session::Producer;
-use geminga_broker_core::topic::NewOwner;
+use geminga_broker_gateway::session::Producer;
+use geminga_broker_rules::TopicError;
 use geminga_broker_schema::SchemaVersion;
+use geminga_broker_topic::NewOwner;
 use geminga_common::ids::{ConsumerId, ProducerId, RequestId};
 use geminga_proto::encode::encode_command;
 use geminga_proto::pulsar::base_command::Type;

@@ -3,7 +3,7 @@
 use crate::context::{Context, parse_topic};
 use crate::respond;
 use crate::wire_error::server_error;
-use geminga_broker_core::TopicError;
+use geminga_broker_rules::TopicError;
 use geminga_broker_schema::{SchemaData, SchemaError, SchemaType, SchemaVersion};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{self as wire, ServerError};

@@ -3,7 +3,7 @@
 use crate::connection::{self, Shared};
 use crate::relay::{Origin, Relay};
 use futures::future::BoxFuture;
-use geminga_broker_core::Core;
+use geminga_broker_gateway::Core;
 use geminga_broker_rpc::Link;
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::listener::Listener;

@@ -5,7 +5,7 @@ use crate::outbox::UNREAD_MAX;
 use crate::respond;
 use futures::future::OptionFuture;
 use geminga_broker_catalog::TopicListWatcher;
-use geminga_broker_core::TopicError;
+use geminga_broker_rules::TopicError;
 use geminga_common::ids::RequestId;
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_proto::pulsar as wire;

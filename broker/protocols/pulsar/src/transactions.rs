@@ -3,12 +3,13 @@
 use crate::context::{Context, parse_enum};
 use crate::respond;
 use crate::wire_error::coordinator_error;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::session::Transactions;
-use geminga_broker_core::transaction::{Outcome, Participant};
+use geminga_broker_gateway::session::Transactions;
+use geminga_broker_rules::TopicError;
+use geminga_broker_rules::transaction::{Outcome, Participant};
 use geminga_common::ids::TransactionId;
 use geminga_common::names::SubscriptionName;
-use geminga_proto::pulsar::{self as wire, base_command::Type};
+use geminga_proto::pulsar as wire;
+use geminga_proto::pulsar::base_command::Type;
 
 /// The transaction that a command or a message names. Some clients send zeros for none.
 pub(crate) fn id_of(most: Option<u64>, least: Option<u64>) -> Option<TransactionId> {

@@ -2,8 +2,8 @@
 
 use crate::client_detection::ClientLibrary;
 use geminga_broker_catalog::{QuotaPolicy, TenantLimit};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::transaction::TransactionError;
+use geminga_broker_rules::TopicError;
+use geminga_broker_rules::transaction::TransactionError;
 use geminga_common::error::Code;
 use geminga_proto::pulsar::ServerError;
 

@@ -10,10 +10,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use geminga_broker_core::session::WatchedLogin;
-
+use geminga_broker_gateway::session::WatchedLogin;
 use geminga_common::connections::ConnectionPermit;
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::tls::Stream;
 use hyper::HeaderMap;
 use std::pin::pin;

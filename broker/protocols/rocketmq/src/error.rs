@@ -3,21 +3,21 @@
 use crate::grpc::GrpcStatus;
 use crate::wire::{Code, Status};
 use geminga_broker_auth::AuthError;
-use geminga_broker_core::TopicError;
-use geminga_broker_lease::LeaseError;
+use geminga_broker_gateway::GatewayError;
+use geminga_broker_rules::TopicError;
 
-impl From<LeaseError> for Status {
-    fn from(error: LeaseError) -> Self {
+impl From<GatewayError> for Status {
+    fn from(error: GatewayError) -> Self {
         let code = match error {
-            LeaseError::Forbidden(_) => Code::Forbidden,
-            LeaseError::TopicNotFound(_) => Code::TopicNotFound,
-            LeaseError::SubscriptionNotFound(_) => Code::ConsumerGroupNotFound,
-            LeaseError::TooLarge(_) => Code::MessageBodyTooLarge,
-            LeaseError::Quota(_) => Code::TooManyRequests,
-            LeaseError::InvalidFilter(_) => Code::IllegalFilterExpression,
-            LeaseError::Refused(_) => Code::BadRequest,
-            LeaseError::NotLeased => Code::InvalidReceiptHandle,
-            LeaseError::OutOfOrder(_) | LeaseError::Unreadable(_) | LeaseError::Unavailable(_) => {
+            GatewayError::Forbidden(_) => Code::Forbidden,
+            GatewayError::TopicNotFound(_) => Code::TopicNotFound,
+            GatewayError::SubscriptionNotFound(_) => Code::ConsumerGroupNotFound,
+            GatewayError::TooLarge(_) => Code::MessageBodyTooLarge,
+            GatewayError::Quota(_) => Code::TooManyRequests,
+            GatewayError::InvalidFilter(_) => Code::IllegalFilterExpression,
+            GatewayError::Refused(_) => Code::BadRequest,
+            GatewayError::NotLeased => Code::InvalidReceiptHandle,
+            GatewayError::OutOfOrder(_) | GatewayError::Unreadable(_) | GatewayError::Unavailable(_) => {
                 Code::InternalServerError
             }
         };
@@ -27,7 +27,7 @@ impl From<LeaseError> for Status {
 
 impl From<TopicError> for Status {
     fn from(error: TopicError) -> Self {
-        LeaseError::from(error).into()
+        GatewayError::from(error).into()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::message::{KEYS, TAG};
 use crate::wire::{Code, FilterExpression, FilterType, Status};
-use geminga_broker_core::filter::Filter;
+use geminga_broker_rules::filter::Filter;
 
 /// The selector for a filter, or `None` if every message matches.
 pub(crate) fn selector(filter: &FilterExpression) -> Result<Option<String>, Status> {

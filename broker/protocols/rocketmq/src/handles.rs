@@ -2,7 +2,7 @@
 
 use crate::wire::{Code, Status};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use geminga_broker_lease::Receipt;
+use geminga_broker_gateway::Receipt;
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 

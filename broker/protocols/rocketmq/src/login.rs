@@ -2,7 +2,7 @@
 
 use crate::client::Deps;
 use geminga_broker_auth::{Credentials, signed_credentials};
-use geminga_broker_core::topic::Client;
+use geminga_broker_rules::Client;
 use geminga_common::names::{NamespaceName, TenantName};
 use geminga_common::open_connection::OpenConnection;
 use geminga_common::tls::PeerCertificate;

@@ -1,7 +1,7 @@
 //! Converts between RocketMQ's messages and stored ones. The property names here are a stored format.
 
 use crate::wire::{self, Digest, DigestType, Encoding, MessageType, Resource, SystemProperties, Time};
-use geminga_broker_lease::{Delivery, Message};
+use geminga_broker_gateway::{Delivery, Message};
 use md5::{Digest as _, Md5};
 use std::net::SocketAddr;
 

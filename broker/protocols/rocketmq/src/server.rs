@@ -11,9 +11,8 @@ use crate::metrics::Metrics;
 use crate::remoting;
 use crate::timers::Timers;
 use futures::future::BoxFuture;
-use geminga_broker_core::Core;
-use geminga_broker_core::topic_changes::TopicChanges;
-use geminga_broker_lease::Leases;
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::topic_changes::TopicChanges;
 use geminga_common::budget::Budget;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::metrics::{self, Labels, Registration};
@@ -45,21 +44,20 @@ pub struct RocketMqServer {
 impl RocketMqServer {
     /// Lets this broker coordinate half messages, timers and groups, which every broker must do even without a RocketMQ port.
     #[must_use]
-    pub fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Self {
+    pub fn start(core: &Arc<Core>) -> Self {
         let metrics = Arc::<Metrics>::default();
         let registration = (!core.addresses().rocketmq.is_empty()).then(|| {
             let counters = metrics.clone();
             let labels = Labels::cluster(&core.config().cluster);
             Arc::new(metrics::register(move |page| counters.add_to(page, &labels)))
         });
-        let half_messages = HalfMessages::start(core, leases.client("broker", "rocketmq"), metrics.clone());
+        let half_messages = HalfMessages::start(core, core.client("broker", "rocketmq"), metrics.clone());
         let sweeper = Arc::new(HalfSweeper(half_messages.clone()));
         core.catalog().incarnations().register(Arc::<HalfSweeper>::downgrade(&sweeper));
         let deps = Arc::new(Deps {
             core: core.clone(),
-            leases: leases.clone(),
             half_messages,
-            timers: Timers::start(core, leases),
+            timers: Timers::start(core),
             metrics,
             dead_letter_log: Default::default(),
             oversized_log: Default::default(),
@@ -98,7 +96,7 @@ impl RocketMqServer {
             let _counted = self.deps.metrics.connections.clone();
             let peer = Peer {
                 deps: self.deps.clone(),
-                client: self.deps.leases.client(&address.to_string(), "rocketmq"),
+                client: self.deps.core.client(&address.to_string(), "rocketmq"),
                 listed: permit.connection().clone(),
                 certificate: stream.peer_certificate(),
                 namespace: namespace.clone(),

@@ -3,8 +3,7 @@
 use crate::names;
 use crate::wire::{Code, MessageType, Status};
 use geminga_broker_catalog::reserved::RETRY_PREFIX;
-use geminga_broker_core::Core;
-use geminga_broker_lease::topic_properties;
+use geminga_broker_gateway::{Core, topic_properties};
 use geminga_common::names::NamespaceName;
 use std::collections::BTreeMap;
 
@@ -51,7 +50,7 @@ fn read<T>(layers: &[&Properties], name: &str, (valid, parse): Syntax<T>) -> Res
 /// The settings of a group on all topics. They are the properties of its retry topic.
 pub(crate) fn of_group(core: &Core, namespace: &NamespaceName, group: &str) -> Properties {
     let topic = names::in_namespace(namespace, &format!("{RETRY_PREFIX}{group}"));
-    topic.map(|topic| topic_properties(core, &topic)).unwrap_or_default()
+    topic.map(|topic| topic_properties(core.catalog(), &topic)).unwrap_or_default()
 }
 
 pub(crate) fn is_off(properties: &Properties, name: &str) -> bool {

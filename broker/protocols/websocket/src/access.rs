@@ -1,8 +1,8 @@
 //! Ends a connection whose credentials or grants no longer hold.
 
 use geminga_broker_auth::{AuthError, Permission, Resource};
-use geminga_broker_core::Core;
-use geminga_broker_core::session::{LoginRequest, WatchedLogin};
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::session::{LoginRequest, WatchedLogin};
 use std::sync::Arc;
 
 /// Watches the access of one authenticated connection.

@@ -10,7 +10,7 @@ use crate::gateway::{
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::OptionFuture;
-use geminga_broker_core::iso_time::iso_java;
+use geminga_broker_rules::iso_time::iso_java;
 use geminga_broker_schema::ValueDecoder;
 use geminga_common::names::TopicName;
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};

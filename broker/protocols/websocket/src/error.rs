@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 use geminga_broker_auth::AuthError;
 use geminga_broker_catalog::QuotaPolicy;
-use geminga_broker_core::TopicError;
 use geminga_broker_rpc::RouteError;
+use geminga_broker_rules::TopicError;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use crate::origin::is_own_origin;
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::future::{BoxFuture, OptionFuture};
 use geminga_broker_auth::{Credentials, Permission, Resource, TopicOperation};
-use geminga_broker_core::session::LoginRequest;
+use geminga_broker_gateway::session::LoginRequest;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::tasks::OnFailure;

@@ -2,7 +2,7 @@
 
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, header};
-use geminga_broker_core::Core;
+use geminga_broker_gateway::Core;
 use std::net::IpAddr;
 
 /// The header in which a browser states where a request comes from. A page cannot set it.

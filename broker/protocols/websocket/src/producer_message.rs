@@ -2,7 +2,7 @@
 
 use crate::gateway::NewMessage;
 use bytes::Bytes;
-use geminga_broker_core::iso_time::parse_iso;
+use geminga_broker_rules::iso_time::parse_iso;
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -1,7 +1,8 @@
 //! Describes a compacted view from its contents, because a metadata rollback has erased its summary.
 
 use super::{BlockIndex, CompactedEntry, Summary, ViewTimes, abridge, decode_block};
-use crate::managed_ledger::side::{ENTRY_BYTES_MAX, Footer, Purpose, SideError, SideLedger};
+use crate::managed_ledger::side::{ENTRY_BYTES_MAX, Purpose, SideError, SideLedger};
+use crate::managed_ledger::side_io::Footer;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::record::ClosedLedger;

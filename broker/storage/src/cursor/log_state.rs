@@ -5,7 +5,8 @@
 //! snapshot, the partial snapshot is discarded and the earlier ledgers supply the state: they are dropped
 //! only after a complete snapshot is durable.
 
-use super::record::{self, AttachmentKey, Cursor, CursorId, CursorImage, Packer, Record};
+use super::id::CursorId;
+use super::record::{self, AttachmentKey, Cursor, CursorImage, Packer, Record};
 use crate::codec::{DecodeError, Properties};
 use bytes::Bytes;
 use geminga_common::ids::TopicId;

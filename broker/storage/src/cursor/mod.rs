@@ -16,6 +16,7 @@
 //! Only [`log`] and [`open_cursor_logs`] do I/O.
 
 pub(crate) mod ack_codec;
+mod id;
 pub mod individual_acks;
 pub mod ledger_list;
 pub mod log;
@@ -29,12 +30,13 @@ pub mod transactions;
 pub mod trim_limit;
 
 pub use crate::codec::{DecodeError, Properties};
+pub use id::CursorId;
 pub use individual_acks::Holes;
 pub use log::{Config, CursorLog, Deps, Failed, LOST_CURSORS, OpenError, WriteError};
 pub use log_state::Attachments;
 pub use log_view::{Log, Span};
 pub use open_ledgers::open_cursor_logs;
-pub use record::{AttachmentKey, CursorId, CursorImage};
+pub use record::{AttachmentKey, CursorImage};
 pub use state::{Ack, AckState, Acked, Batch, Delta, Run};
 pub use topic_cursors::TopicCursors;
 pub use trim_limit::DurableFloor;

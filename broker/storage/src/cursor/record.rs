@@ -39,6 +39,7 @@
 //!
 //! An unknown version or kind is an error and is never skipped, because skipping would at least lose acks.
 
+use super::id::CursorId;
 use super::individual_acks::Holes;
 use super::state::{Acked, Batch, Delta};
 use super::{ack_codec, transactions};
@@ -46,7 +47,6 @@ use crate::codec::{self, DecodeError, Properties, Reader};
 use bytes::Bytes;
 use geminga_common::ids::{LedgerId, Position, TopicId};
 use geminga_common::names::SubscriptionName;
-use std::fmt;
 
 /// Maximum payload size of a cursor log entry below cluster level 7, in bytes.
 pub const ENTRY_MAX: usize = 1 << 20;
@@ -62,16 +62,6 @@ pub const ATTACHMENT_MAX: usize = 768 << 10;
 /// at most 256 KiB.
 const PIECE_IDS: u64 = 1 << 21;
 const VERSION: u8 = 1;
-
-/// Identifies a cursor within its log, so that deltas need not repeat the topic and subscription name.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct CursorId(pub u64);
-
-impl fmt::Display for CursorId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// A durable cursor as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug)]

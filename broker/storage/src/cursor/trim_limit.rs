@@ -4,7 +4,7 @@
 //! crash lead to redelivery, so those entries must still exist. (In Pulsar #24855 and #25087, a ledger was
 //! trimmed while the stored cursor still pointed into it.)
 
-use super::record::CursorId;
+use super::id::CursorId;
 use geminga_common::ids::Position;
 use geminga_common::museum::{Injectable, active};
 use std::collections::{BTreeMap, BTreeSet};

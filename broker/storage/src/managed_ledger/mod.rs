@@ -59,6 +59,7 @@ pub mod record;
 mod refresh;
 mod segment;
 pub mod side;
+pub mod side_io;
 pub mod state;
 mod stats;
 mod tail;

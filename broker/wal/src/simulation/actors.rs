@@ -1,6 +1,6 @@
 //! The processes of a run: a writer, and brokers that read, recover, collect and sweep. They pause and crash at random.
 
-use super::faults::Pause;
+use super::world::faults::Pause;
 use super::world::{READ_BYTES, Report, World, entry, from, small_config};
 use crate::buffer::Receipt;
 use crate::collector::{attend, collect};

@@ -4,7 +4,7 @@
 //! `GEMINGA_FAULTS` sets the most faults in one run. The default is 1.
 
 use super::actors::{append, create_ledger, finish};
-use super::faults::Pause;
+use super::world::faults::Pause;
 use super::world::{Script, World, small_config};
 use crate::recovery::recover;
 use crate::sweep::sweep;

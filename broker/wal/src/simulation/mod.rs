@@ -2,7 +2,6 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `faults` | stores that delay, fail and reorder requests; processes that pause and crash |
 //! | `world` | the shared state of a run, and the checks |
 //! | `actors` | what the processes of a run do |
 //! | `explorer` | one history with every combination of a few faults |
@@ -13,7 +12,6 @@
 mod actors;
 mod cases;
 mod explorer;
-mod faults;
 mod world;
 
 use std::ops::Range;

@@ -1,6 +1,7 @@
 //! The stores of a simulated run, what its writer has promised, and the checks of those promises.
 
-use super::faults::{FaultyBlobs, FaultyMeta, LATE_MS_MAX};
+pub(super) mod faults;
+
 use crate::format::HEADER_LEN;
 use crate::objects::Objects;
 use crate::reader::Reader;
@@ -8,6 +9,7 @@ use crate::record::{WalId, WalRecord};
 use crate::recovery::recover;
 use crate::{Config, Deps, WalError};
 use bytes::Bytes;
+use faults::{FaultyBlobs, FaultyMeta, LATE_MS_MAX};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};

@@ -7,7 +7,8 @@ use crate::broker::Broker;
 use crate::cluster::{Attempt, retry, running, topic};
 use crate::sim::{Seen, SimClock, below, check, count, is_healed, ms, note, now, one_in, pause, plan};
 use futures::FutureExt as _;
-use geminga_broker_lease::{Delivery, Message, Poll, PublishOptions, Start, SubscribeOptions};
+use geminga_broker_gateway::{Delivery, Message, Poll, PublishOptions, SubscribeOptions};
+use geminga_broker_topic::Start;
 use geminga_common::clock::Clock as _;
 use geminga_common::names::SubscriptionName;
 use std::cell::RefCell;
@@ -42,9 +43,9 @@ pub(super) async fn prepare() {
 
 impl Model {
     async fn publish(&self, broker: &Broker) -> Attempt {
-        let client = broker.leases.client("simulated", "1");
+        let client = broker.core.client("simulated", "1");
         let mut is_last = false;
-        let publisher = broker.leases.topic(&broker.session, &topic(TOPIC)).publisher(&client, false).await?;
+        let publisher = broker.session.topic(&topic(TOPIC)).publisher(&client, false).await?;
         while !is_last {
             pause(250).await;
             is_last = is_healed();
@@ -84,11 +85,10 @@ impl Model {
     }
 
     async fn poll(&self, broker: &Broker) -> Attempt {
-        let client = broker.leases.client("simulated", "1");
+        let client = broker.core.client("simulated", "1");
         let name = SubscriptionName::parse("s").unwrap();
         let options = SubscribeOptions { name, durable: true, fifo: false, start: Start::Earliest };
-        let subscription =
-            broker.leases.topic(&broker.session, &topic(TOPIC)).subscription(&client, options).await?;
+        let subscription = broker.session.topic(&topic(TOPIC)).consumer(&client, options).await?;
         loop {
             let poll =
                 Poll { messages_max: 5, bytes_max: 1 << 20, lease: ms(2000), wait: ms(1000), filter: None };

@@ -6,8 +6,8 @@ use crate::broker::Broker;
 use crate::cluster::{Attempt, retry, topic};
 use crate::sim::{Seen, below, check, count, is_healed, ms, note, now, one_in, pause, plan};
 use futures::FutureExt as _;
-use geminga_broker_core::topic::Client;
-use geminga_broker_lease::*;
+use geminga_broker_gateway::*;
+use geminga_broker_rules::Client;
 use geminga_common::names::SubscriptionName;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ struct Model {
 }
 
 fn open(broker: &Broker) -> (Topic, Arc<dyn Client>) {
-    (broker.leases.topic(&broker.session, &topic("leases")), broker.leases.client("simulated", "1"))
+    (broker.session.topic(&topic("leases")), broker.core.client("simulated", "1"))
 }
 
 fn options(name: &str) -> SubscribeOptions {
@@ -122,7 +122,7 @@ impl Model {
 
     async fn poll(&self, name: &str, broker: &Broker) -> Attempt {
         let (topic, client) = open(broker);
-        let subscription = topic.subscription(&client, options("fifo")).await?;
+        let subscription = topic.consumer(&client, options("fifo")).await?;
         let update =
             |index, change: fn(&mut Polled)| change(self.polled.borrow_mut().entry(index).or_default());
         loop {

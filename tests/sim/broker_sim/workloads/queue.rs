@@ -2,7 +2,7 @@
 //!
 //! Each confirmed message is acknowledged or dead-lettered. Workers always requeue some messages and reject others.
 
-use super::topic_client::{create, decode, encode, read_all};
+use super::topic_client::{create, read_all};
 use super::{eventually, first, in_time};
 use crate::broker::Broker;
 use crate::cluster::{Attempt, retry, topic};
@@ -11,7 +11,9 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use geminga_bookie_client::entry::Kind;
-use geminga_broker_queue::*;
+use geminga_broker_amqp::from_record;
+use geminga_broker_amqp::queue::*;
+use geminga_broker_rules::format::Record;
 use geminga_common::names::SubscriptionName;
 use parking_lot::Mutex;
 use std::sync::{Arc, LazyLock};
@@ -56,23 +58,10 @@ fn outcome_of(number: u64) -> Outcome {
 }
 
 impl Protocol for Sink {
-    fn kind(&self) -> Kind {
-        Kind::Messages
-    }
-
-    fn split(&self, entry: &Bytes, visit: &mut dyn FnMut(u32, Bytes)) -> Option<()> {
-        visit(0, entry.clone());
-        Some(())
-    }
-
-    fn attributes(&self, message: &[u8]) -> Attributes {
-        Attributes { arrival_ms: 0, ttl_ms: None, priority: 0, size: message.len() as u32 }
-    }
-
     fn settings<'a>(
         &'a self,
         queue: &'a QueueSpec,
-    ) -> BoxFuture<'a, Result<Settings, geminga_broker_queue::QueueError>> {
+    ) -> BoxFuture<'a, Result<Settings, geminga_broker_amqp::queue::QueueError>> {
         ready(Ok(queue.settings)).boxed()
     }
 
@@ -136,7 +125,7 @@ async fn publish(broker: &Broker) -> Attempt {
         for _ in 0..=below(3) {
             let number = SINK.0.lock().len();
             SINK.0.lock().push(Message { reloads: (reloads(), 0), ..Message::default() });
-            receipts.push((number, queue.publish(encode("queue", number as u64, None)).await));
+            receipts.push((number, queue.publish(encode(number as u64)).await));
             pause(10).await;
         }
         for (number, receipt) in receipts {
@@ -207,4 +196,13 @@ pub(super) async fn run() {
             );
         }
     }
+}
+
+fn encode(number: u64) -> Bytes {
+    from_record(&Record { value: Some(&number.to_be_bytes()), ..Record::default() }, 0)
+}
+
+/// The body ends the entry.
+fn decode(payload: &Bytes) -> u64 {
+    u64::from_be_bytes(*payload.last_chunk().unwrap())
 }

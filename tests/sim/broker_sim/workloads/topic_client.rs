@@ -7,13 +7,13 @@ use crate::sim::{Seen, SimClock, count};
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_core::session::{self, SubscribeOptions};
-use geminga_broker_core::testing::{Event, Recorder};
-use geminga_broker_core::topic::{
+use geminga_broker_dispatch::SubscriptionType;
+use geminga_broker_gateway::session::{self, SubscribeOptions};
+use geminga_broker_rules::{Reply, TopicError};
+use geminga_broker_topic::testing::{Event, Recorder};
+use geminga_broker_topic::{
     Ack, AckedId, ConsumerSpec, InTransaction, InitialPosition, NewEntry, ProducerSpec, SequenceIds,
 };
-use geminga_broker_core::{Reply, TopicError};
-use geminga_broker_dispatch::SubscriptionType;
 use geminga_common::clock::Clock as _;
 use geminga_common::ids::{Position, TransactionId};
 use geminga_common::names::TopicName;

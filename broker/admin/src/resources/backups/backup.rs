@@ -8,7 +8,7 @@ use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::Permission::SuperUser;
 use geminga_broker_backup::file::Body;
-use geminga_broker_core::backup::Backups;
+use geminga_broker_node::backup::Backups;
 use geminga_common::names::{Bundle, BundleRange, NamespaceName, TopicName};
 
 const SCOPE: Query =
@@ -40,7 +40,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 pub(super) fn backups(rest: &Rest) -> Backups<'_> {
-    rest.backend.0.backups()
+    rest.backend.1.backups()
 }
 
 async fn hold(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {

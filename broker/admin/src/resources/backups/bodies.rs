@@ -11,7 +11,7 @@ use axum::http::{StatusCode, header};
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, stream};
 use geminga_broker_backup::file::{self, FIXED_LEN, FormatError};
-use geminga_broker_core::TopicError;
+use geminga_broker_rules::TopicError;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::tasks::OnFailure;
 use prost::Message;

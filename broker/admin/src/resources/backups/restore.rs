@@ -11,7 +11,7 @@ use crate::state::Rest;
 use geminga_broker_auth::Permission::SuperUser;
 use geminga_broker_backup::calls::{Part, RestoreNamespace};
 use geminga_broker_backup::image::TopicImage;
-use geminga_broker_core::backup::{Restore, UploadPart};
+use geminga_broker_node::backup::{Restore, UploadPart};
 use geminga_common::names::{NamespaceName, TopicName};
 
 const ORIGIN: Query = Query::new("origin", QueryKind::Text, "Names the backup that is restored.");
@@ -45,7 +45,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 fn restore<'a>(rest: &'a Rest, name: &'a NamespaceName) -> Restore<'a> {
-    rest.backend.0.restore(name)
+    rest.backend.1.restore(name)
 }
 
 async fn cluster(rest: &Rest, req: &Request, (): &()) -> RestResult<Sealed> {

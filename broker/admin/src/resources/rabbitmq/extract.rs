@@ -8,7 +8,6 @@ use crate::response::{RestError, RestResult};
 use crate::state::Rest;
 use geminga_broker_amqp::Management;
 use geminga_broker_auth::{Permission, Resource};
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, TenantName, percent_decode};
 use serde_json::{Value, json};
 

@@ -9,7 +9,8 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_amqp::{self as amqp, Management, QueueDeletion};
+use geminga_broker_amqp::DeleteIf;
+use geminga_broker_amqp::{self as amqp, Management};
 use serde_json::Value;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -76,7 +77,7 @@ async fn declare(_: &Rest, req: &Request, host: &Management) -> RestResult<Store
 async fn delete(_: &Rest, req: &Request, host: &Management) -> RestResult {
     let [unused, empty] = ["if-unused", "if-empty"].map(|it| req.query_text(it) == Some("true"));
     Ok(amqp::Queues(host)
-        .delete_queue(&name(req, "name")?, QueueDeletion { unused, empty })
+        .delete_queue(&name(req, "name")?, DeleteIf { unused, empty })
         .await
         .map(|()| NoContent)?)
 }

@@ -9,7 +9,8 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
-use geminga_broker_amqp::{self as amqp, DEFAULT_TYPE_PROPERTY, Management, QueueDeletion, ROOT_PROPERTY};
+use geminga_broker_amqp::DeleteIf;
+use geminga_broker_amqp::{self as amqp, DEFAULT_TYPE_PROPERTY, Management, ROOT_PROPERTY};
 use geminga_broker_catalog::reserved::DELAYED_TOPIC;
 use geminga_broker_catalog::{DomainMode, NamespaceError, Policies};
 use serde_json::{Value, json};
@@ -126,7 +127,7 @@ async fn delete(rest: &Rest, req: &Request, _: &OwnTenant) -> RestResult {
     }
     for queue in amqp::Queues(host).list(None).await? {
         amqp::Queues(host)
-            .delete_queue(queue["name"].as_str().unwrap_or_default(), QueueDeletion::default())
+            .delete_queue(queue["name"].as_str().unwrap_or_default(), DeleteIf::default())
             .await
             .or_else(|error| if error.status == 404 { Ok(()) } else { Err(error) })?;
     }

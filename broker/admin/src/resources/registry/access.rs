@@ -9,7 +9,6 @@ use crate::state::Rest;
 use axum::http::StatusCode;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_schema::subjects::{Selector, Subjects};
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{Domain, NamespaceName, TopicName, percent_decode};
 
 const SUBJECT_BYTES_MAX: usize = 512;

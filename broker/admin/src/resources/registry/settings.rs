@@ -58,7 +58,6 @@ async fn read(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<(Se
 
 /// Returns the earlier settings.
 async fn change(
-    rest: &Rest,
     req: &Request,
     registry: &Registry,
     edit: &(dyn Fn(&mut Settings) + Sync),
@@ -90,7 +89,7 @@ async fn get_config(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     read(rest, req, registry).await.and_then(|(settings, has_default)| config(settings, has_default))
 }
 
-async fn set_config(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+async fn set_config(_: &Rest, req: &Request, registry: &Registry) -> Answer {
     let body = object(req.body())?;
     let mut given = Settings::default();
     let levels = "the level must be NONE, BACKWARD, FORWARD or FULL; the last three may end in _TRANSITIVE";
@@ -111,12 +110,12 @@ async fn set_config(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     if given == Settings::default() {
         return Err(coded(INVALID_LEVEL, levels));
     }
-    change(rest, req, registry, &|settings| *settings = given.within(*settings)).await?;
+    change(req, registry, &|settings| *settings = given.within(*settings)).await?;
     Ok(Json(body.into()))
 }
 
-async fn remove_config(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
-    let before = change(rest, req, registry, &|it| (it.compatibility, it.normalize) = (None, None)).await?;
+async fn remove_config(_: &Rest, req: &Request, registry: &Registry) -> Answer {
+    let before = change(req, registry, &|it| (it.compatibility, it.normalize) = (None, None)).await?;
     config(before, !req.has_param("subject"))
 }
 
@@ -124,13 +123,13 @@ async fn get_mode(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     read(rest, req, registry).await.and_then(|(settings, has_default)| mode(settings, has_default))
 }
 
-async fn set_mode(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+async fn set_mode(_: &Rest, req: &Request, registry: &Registry) -> Answer {
     let invalid = || coded(INVALID_MODE, "the mode must be READWRITE, READONLY, READONLY_OVERRIDE or IMPORT");
     let given: Mode = object(req.body())?.get("mode").and_then(named).ok_or_else(invalid)?;
-    change(rest, req, registry, &|settings| settings.mode = Some(given)).await?;
+    change(req, registry, &|settings| settings.mode = Some(given)).await?;
     Ok(Json(json!({ "mode": given })))
 }
 
-async fn remove_mode(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
-    mode(change(rest, req, registry, &|settings| settings.mode = None).await?, !req.has_param("subject"))
+async fn remove_mode(_: &Rest, req: &Request, registry: &Registry) -> Answer {
+    mode(change(req, registry, &|settings| settings.mode = None).await?, !req.has_param("subject"))
 }

@@ -2,7 +2,7 @@
 
 use crate::maps::JsonMap;
 use crate::stats::{InternalStats, LedgerStats};
-use geminga_broker_core::transaction::{AckStatus, BufferStats, CoordinatorStats};
+use geminga_broker_rules::transaction::{AckStatus, BufferStats, CoordinatorStats};
 use geminga_common::ids::LedgerId;
 use geminga_common::names::{SubscriptionName, TopicName};
 use schemars::JsonSchema;

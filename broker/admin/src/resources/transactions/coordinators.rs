@@ -15,7 +15,7 @@ use axum::http::StatusCode;
 use futures::FutureExt as _;
 use geminga_broker_auth::Permission::SuperUser;
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
-use geminga_broker_core::transaction::{Participant, TransactionInfo, status_name};
+use geminga_broker_rules::transaction::{Participant, TransactionInfo, status_name};
 use geminga_common::ids::TransactionId;
 use geminga_common::names::TopicName;
 use schemars::JsonSchema;

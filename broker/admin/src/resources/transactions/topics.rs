@@ -13,7 +13,7 @@ use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, TopicOperation};
-use geminga_broker_core::transaction::BufferStats;
+use geminga_broker_rules::transaction::BufferStats;
 use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
 use geminga_common::names::TopicName;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The verbs that move a subscription's cursor over a part of its backlog: `skip --count`, `expire` and `seek`.
 
-use super::subscriptions::Subscription;
+use super::operands::Subscription;
 use crate::confirm::{Consent, Count, Loss};
 use crate::error::coded;
 use crate::partitions::{each_subscribed, is_partitioned, partitions};

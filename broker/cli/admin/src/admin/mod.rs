@@ -19,6 +19,7 @@ mod mosquitto;
 mod mosquitto_users;
 pub(crate) mod namespaces;
 pub(crate) mod offload;
+mod operands;
 pub(crate) mod policies;
 pub(crate) mod queues;
 mod quotas;

@@ -1,6 +1,6 @@
 //! `geminga admin tenants quota` and `tenants usage`.
 
-use super::tenants::Tenant;
+use super::operands::Tenant;
 use crate::output::{Column, details, table};
 use crate::resource::Resource;
 use crate::session::Session;

@@ -1,8 +1,8 @@
 //! `geminga admin subscriptions`.
 
+use super::operands::Subscription;
 use super::scope::{Scope as _, Topic};
 use super::{browse, cursor, stats};
-use crate::client::Client;
 use crate::confirm::{Consent, Loss};
 use crate::output::{Column, items, table};
 use crate::partitions::{each, partitions};
@@ -12,36 +12,10 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{parse_duration, plural, text, time};
 use anyhow::Result;
-use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_common::names::TopicName;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
-
-#[derive(clap::Args, Clone, Debug)]
-pub struct Subscription {
-    #[command(flatten)]
-    of: Topic,
-    /// The subscription.
-    #[arg(value_parser = SubscriptionName::parse)]
-    subscription: SubscriptionName,
-}
-
-impl Subscription {
-    pub(super) fn names(&self) -> (&TopicName, &SubscriptionName) {
-        (&self.of.topic, &self.subscription)
-    }
-
-    /// Fails unless the topic, or one of its partitions, has the subscription. Returns the partitions.
-    pub(super) async fn find(&self, client: &Client) -> Result<Vec<TopicName>> {
-        let all = partitions(client, &self.of.topic).await?;
-        client.call(Method::GET, &self.resource().at("properties")).await?;
-        Ok(all)
-    }
-
-    pub(super) fn resource(&self) -> Resource {
-        Resource::subscription(&self.of.topic, &self.subscription)
-    }
-}
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {

@@ -1,6 +1,7 @@
 //! `geminga admin tenants`.
 
 use super::namespaces::{Contents, Recursion, namespaces_of};
+use super::operands::Tenant;
 use super::quotas;
 use crate::confirm::Consent;
 use crate::output::{Column, details};
@@ -8,16 +9,8 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::text;
 use anyhow::Result;
-use geminga_common::names::TenantName;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
-
-#[derive(clap::Args, Clone, Debug)]
-pub struct Tenant {
-    /// The tenant.
-    #[arg(value_parser = TenantName::parse)]
-    pub(super) tenant: TenantName,
-}
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {

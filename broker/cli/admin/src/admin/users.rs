@@ -1,7 +1,7 @@
 //! `geminga admin users` and `geminga admin tokens`.
 
 use super::mosquitto_users;
-use super::tenants::Tenant;
+use super::operands::Tenant;
 use crate::input;
 use crate::output::{Column, items, named_items, table};
 use crate::refusal::unless;

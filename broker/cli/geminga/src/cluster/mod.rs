@@ -21,6 +21,7 @@ mod process;
 mod scale;
 mod security;
 mod settings;
+mod shared_settings;
 mod state;
 mod up;
 

@@ -2,7 +2,6 @@
 //! process is identified by its id and its start time, because ids are reused.
 
 use super::security::Security;
-use super::settings;
 use super::state::{Cluster, Kind, Process, Running, log};
 use crate::process::StopSignals;
 use anyhow::{Context as _, Result};
@@ -172,7 +171,11 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             for (protocol, port) in process.optional.iter() {
                 command.args([protocol.port_flag(cluster.secure), port.to_string()]);
             }
-            let has_tls = settings::configured(&settings::shared(cluster)?, "broker.tls.cert_file").is_some();
+            let has_tls = super::shared_settings::configured(
+                &super::shared_settings::shared(cluster)?,
+                "broker.tls.cert_file",
+            )
+            .is_some();
             if has_tls && !cluster.secure && process.name != cluster.of(Kind::Broker).name {
                 // The configured TLS ports belong to the first broker.
                 command.args(["--pulsar-tls-port", "0", "--https-port", "0"]);
@@ -180,7 +183,7 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             if !cluster.has_bookies_by_default() {
                 command.args(["--storage-class", "object"]);
             }
-            if let Some(url) = settings::own_bucket(dir, cluster)? {
+            if let Some(url) = super::shared_settings::own_bucket(dir, cluster)? {
                 command.env(crate::config::variable_of("broker.offload.url"), url);
             }
             let copies = cluster.copies().max(1);

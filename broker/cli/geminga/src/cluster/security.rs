@@ -3,7 +3,6 @@
 //! Brokers and bookies get those settings as environment variables, so that they still read the user's own
 //! configuration file.
 
-use super::settings;
 use super::state::{Cluster, Kind, Process};
 use crate::config::variable_of;
 use crate::secure::{ADMIN_ROLE, CLIENT_CA, CLUSTER_CA, Instructions, SecurityDir};
@@ -24,7 +23,7 @@ impl Security {
         if !cluster.secure {
             return Ok(None);
         }
-        Ok(Some(Self { files: SecurityDir::within(dir), config: settings::shared(cluster)? }))
+        Ok(Some(Self { files: SecurityDir::within(dir), config: super::shared_settings::shared(cluster)? }))
     }
 
     /// Generates the files that are missing.
@@ -113,6 +112,6 @@ impl Security {
     }
 
     fn configured(&self, key: &str) -> Option<Value> {
-        settings::configured(&self.config, key)
+        super::shared_settings::configured(&self.config, key)
     }
 }

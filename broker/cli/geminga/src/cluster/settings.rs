@@ -2,42 +2,14 @@
 
 use super::process;
 use super::security::Security;
+use super::shared_settings::{own_bucket, read, shared};
 use super::state::{Cluster, Kind};
-use crate::config::variable_of;
 use anyhow::{Context as _, Result};
 use std::path::Path;
 use toml::{Table, Value};
 
 /// Settings that name a bookie's own directories. All bookies read the same file, so they would share them.
 const PER_BOOKIE_KEYS: [&str; 2] = ["more_data_dirs", "journal_dirs"];
-
-fn read(file: &Path) -> Result<Table> {
-    // `config::read` has already parsed the text once.
-    Ok(crate::config::read(file)?.parse()?)
-}
-
-/// The configuration file of the broker and the bookies. Empty if the cluster has none.
-pub(super) fn shared(cluster: &Cluster) -> Result<Table> {
-    cluster.config.as_deref().map_or_else(|| Ok(Table::new()), read)
-}
-
-/// The value of a key in the environment or in `config`. An empty value counts as not set.
-pub(super) fn configured(config: &Table, key: &str) -> Option<Value> {
-    let in_file = || {
-        let (role, rest) = key.split_once('.')?;
-        rest.split('.').try_fold(config.get(role)?, |table, key| table.get(key)).cloned()
-    };
-    let value = std::env::var(variable_of(key)).ok().map(Value::String).or_else(in_file)?;
-    let is_empty = value.as_str() == Some("") || value.as_array().is_some_and(Vec::is_empty);
-    (!is_empty).then_some(value)
-}
-
-/// The object store of a cluster that has neither bookies nor a configured store.
-pub(super) fn own_bucket(dir: &Path, cluster: &Cluster) -> Result<Option<String>> {
-    let is_needed =
-        !cluster.has_bookies_by_default() && configured(&shared(cluster)?, "broker.offload.url").is_none();
-    Ok(is_needed.then(|| format!("file://{}", dir.join("bucket").display())))
-}
 
 /// Rejects a configuration file that is invalid or would make the bookies share a directory.
 pub(super) fn check(file: &Path) -> Result<()> {

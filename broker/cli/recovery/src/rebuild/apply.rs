@@ -15,10 +15,9 @@ use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces, Retention, Te
 use geminga_broker_storage::managed_ledger::{record, topic_ids};
 use geminga_common::clock::Clock;
 use geminga_common::ids::{LedgerId, TopicId};
-use geminga_common::metadata::TXN_OPS_MAX;
-use geminga_common::metadata::cluster_level::{self, Level};
+use geminga_common::metadata::cluster_level;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome};
+use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, TXN_OPS_MAX, Txn, TxnOutcome};
 use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;

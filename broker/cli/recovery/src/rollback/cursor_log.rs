@@ -3,8 +3,8 @@
 //! Each ledger of a log starts with a snapshot, so any later ledger holds a valid state. A deleted ledger stays in the
 //! list without entries. That makes the next owner add the subscription `lost-cursors`.
 
+use super::context::Context;
 use super::error::ReconcileError;
-use super::reconciliation::Context;
 use geminga_bookie_client::record::LedgerKind;
 use geminga_broker_storage::cursor::ledger_list::Chain;
 use geminga_common::metadata::{Op, Record};

@@ -11,6 +11,7 @@
 //!
 //! No broker may run. Each step can be repeated, and none deletes data that can still be read.
 
+mod context;
 mod cursor_log;
 mod error;
 mod inventory;
@@ -18,10 +19,11 @@ mod reconciliation;
 mod successors;
 mod topic;
 
+pub use context::Reconciliation;
 pub use error::ReconcileError;
 pub use geminga_broker_storage::repair::{RelocateError, Relocation};
 pub use geminga_broker_wal::{Config as WalConfig, Deps as WalDeps, Logs, adopt_manifests};
-pub use reconciliation::{Reconciliation, Report};
+pub use reconciliation::Report;
 pub use topic::{TopicChanges, View};
 
 use crate::running_brokers::live_brokers;

@@ -1,8 +1,8 @@
 //! What a topic has stored since the backup: objects of its ledgers, later ledgers, and compacted views.
 
+use super::context::Context;
 use super::error::ReconcileError;
 use super::inventory::Contents;
-use super::reconciliation::Context;
 use crate::rebuild::objects::Found;
 use crate::store::blobs_of;
 use geminga_bookie_client::entry::Kind;

@@ -3,8 +3,8 @@
 //! The list of ledgers is written again. Its pages and archive have other names than the old ones, so one transaction on
 //! the topic's record replaces it.
 
+use super::context::Context;
 use super::error::ReconcileError;
-use super::reconciliation::Context;
 use super::successors::Successors;
 use crate::lists::Lists;
 use crate::uploader::Uploader;

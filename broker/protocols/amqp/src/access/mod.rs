@@ -8,12 +8,12 @@ use crate::names::{REPLY_QUEUE_PREFIX, SUBSCRIPTION, partition_of, topic_of};
 use crate::topology::{BRIDGE, Destination, Queue, Request};
 use geminga_broker_auth::NamespaceOperation::{ConsumeAny, ProduceAny};
 use geminga_broker_auth::TopicOperation::{self, Consume, Lookup, Produce};
-use geminga_broker_auth::{Permission, Principal, Resource, user_of_role};
+use geminga_broker_auth::{Permission, Principal, Resource, Rules, user_of_role};
 use geminga_broker_catalog::acls::{Operation, ResourceType, leave_out_names};
 use geminga_broker_catalog::reserved::MQTT_TOPIC;
-use geminga_broker_core::Session;
+use geminga_broker_gateway::Session;
 use geminga_common::names::{Domain, NamespaceName, TopicName};
-use rules::Rules;
+use rules::Permissions;
 use std::collections::BTreeSet;
 
 const WRITABLE_MAX: usize = 4096;
@@ -27,7 +27,7 @@ pub(crate) struct Access {
     writable: BTreeSet<u64>,
     /// The same for the latest exchange.
     writable_exchange: Option<String>,
-    rules: Option<Rules>,
+    rules: Option<Permissions>,
 }
 
 impl Access {
@@ -51,8 +51,9 @@ impl Access {
     pub(crate) fn refresh(&mut self) -> Result<(), Exception> {
         self.writable.clear();
         let acls = self.session.rules(&self.namespace, ResourceType::Amqp);
-        let rules = acls.map(|acls| Rules::new(acls, &self.session.acls(&self.namespace)));
-        if !rules.as_ref().zip(self.rules.as_ref()).is_some_and(|(new, old)| new.has_same_patterns(old)) {
+        let rules =
+            acls.map(|acls| Permissions(Rules::of_patterns(&acls, &self.session.acls(&self.namespace))));
+        if rules != self.rules {
             self.rules = rules;
             self.writable_exchange = None;
         }
@@ -243,7 +244,7 @@ impl Access {
         }
     }
 
-    fn check_rules(&self, rules: &Rules, request: &Request) -> Result<(), Exception> {
+    fn check_rules(&self, rules: &Permissions, request: &Request) -> Result<(), Exception> {
         match request {
             Request::DeclareQueue(queue) if queue.name.starts_with(REPLY_QUEUE_PREFIX) => Ok(()),
             // Its limits and its dead letters take messages from the topic.

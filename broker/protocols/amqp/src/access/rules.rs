@@ -2,41 +2,18 @@
 
 use crate::error::{Exception, ReplyCode};
 use crate::topology::{Binding, Destination, Request};
-use geminga_broker_catalog::acls::Acl;
+use geminga_broker_auth::Rules;
 use geminga_broker_catalog::acls::Operation::{self, Create, Read, Write};
-use geminga_broker_catalog::{AclPattern, NamespaceAcls};
-use std::sync::Arc;
 
-/// The ACLs of one role, with their patterns.
-pub(super) struct Rules {
-    acls: Vec<Acl>,
-    /// `None` for an ACL that has just been removed.
-    patterns: Vec<Option<Arc<AclPattern>>>,
-}
+/// The permissions of one role.
+#[derive(PartialEq)]
+pub(super) struct Permissions(pub(super) Rules);
 
-impl Rules {
-    pub(super) fn new(acls: Vec<Acl>, all: &NamespaceAcls) -> Self {
-        Self { patterns: acls.iter().map(|acl| all.pattern(acl)).collect(), acls }
-    }
-
-    pub(super) fn has_same_patterns(&self, other: &Self) -> bool {
-        let address = |pattern: &Option<Arc<AclPattern>>| pattern.as_ref().map(Arc::as_ptr);
-        self.acls == other.acls && self.patterns.iter().map(address).eq(other.patterns.iter().map(address))
-    }
-
+impl Permissions {
     /// `name` is that of a queue or an exchange.
     pub(super) fn check(&self, operation: Operation, name: &str) -> Result<(), Exception> {
         let name = if name.is_empty() { "amq.default" } else { name };
-        // A pattern that cannot be decided allows nothing, and denies everything.
-        let matches = |deny: bool| {
-            let mut relevant = self
-                .acls
-                .iter()
-                .zip(&self.patterns)
-                .filter(|(acl, _)| acl.deny == deny && acl.applies_to(operation));
-            relevant.any(|(_, pattern)| pattern.as_ref().and_then(|it| it.is_match(name)).unwrap_or(deny))
-        };
-        if matches(false) && !matches(true) {
+        if self.0.allows(operation, name) {
             return Ok(());
         }
         let access = match operation {

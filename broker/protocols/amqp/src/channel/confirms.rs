@@ -2,10 +2,10 @@
 
 use crate::error::{Exception, ReplyCode};
 use crate::metrics::Metrics;
+use crate::queue::{QueueError, Receipt};
 use crate::wire::Output;
 use amq_protocol::protocol::basic::{AMQPMethod, Ack, Nack};
 use futures::FutureExt as _;
-use geminga_broker_queue::{QueueError, Receipt};
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 

@@ -6,11 +6,11 @@ use super::deliveries::{Deliveries, STREAM_OFFSET, Subscriber, UNACKED_MAX, cons
 use crate::error::{Exception, ReplyCode};
 use crate::names::{self, REPLY_QUEUE_PREFIX, REPLY_TO};
 use crate::presence;
+use crate::queue::{ConsumerOptions, Start};
 use crate::topology::{Queue, QueueEntry, age_ms, consumer_timeout};
 use crate::wire::{Table, Value};
 use amq_protocol::protocol::basic::{AMQPMethod, Consume, GetEmpty};
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_queue::{ConsumerOptions, Start};
 use std::sync::Arc;
 
 fn priority(arguments: Table<'_>) -> Result<i64, Exception> {

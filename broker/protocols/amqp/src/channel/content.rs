@@ -1,8 +1,8 @@
 //! Assembles a published message from its method, header and body frames, directly in its stored form.
 
 use super::context::Context;
+use crate::entry::Message;
 use crate::error::{Exception, ReplyCode};
-use crate::format::Message;
 use crate::names::REPLY_TO;
 use crate::publishing::check_properties;
 use crate::wire::{FRAME_MAX, Property, Publish};

@@ -4,11 +4,11 @@ use super::context::{Context, arguments, count};
 use crate::declarations;
 use crate::error::{Exception, ReplyCode};
 use crate::names::{self, REPLY_QUEUE_PREFIX, REPLY_TO};
+use crate::queue::{DeleteIf, Stats};
 use crate::topology::{Binding, Destination, Exchange, Queue, QueueEntry, QueueType, Request};
 use amq_protocol::protocol::{AMQPClass, exchange, queue};
 use amq_protocol::types::{FieldTable, ShortString};
 use geminga_broker_auth::TopicOperation::{Consume, Lookup};
-use geminga_broker_queue::{DeleteIf, Stats};
 
 pub(super) type Reply = Result<Option<AMQPClass>, Exception>;
 

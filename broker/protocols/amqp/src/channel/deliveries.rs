@@ -1,13 +1,13 @@
 //! A channel's consumers and unacknowledged messages. Dropping them cancels the former and requeues the latter.
 
 use super::context::{Context, count};
+use crate::entry::Message;
 use crate::error::Exception;
-use crate::format::Message;
 use crate::metrics::Gauge;
 use crate::presence::Part;
+use crate::queue::{Consumer, Delivery, Event, Outcome, Token};
 use crate::wire::{Envelope, Value};
 use amq_protocol::protocol::basic::{AMQPMethod, Cancel};
-use geminga_broker_queue::{Consumer, Delivery, Event, Outcome, Token};
 use geminga_common::budget::Permit;
 use geminga_common::clock::Mono;
 use geminga_common::metadata::cluster_level::Level;

@@ -9,10 +9,10 @@ use super::publisher::Publisher;
 use crate::error::{Exception, ReplyCode};
 use crate::metrics::Gauge;
 use crate::presence::Part;
+use crate::queue::{Event, Outcome};
 use crate::wire::Payload;
 use amq_protocol::protocol::{AMQPClass, access, basic, channel, confirm, tx};
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_queue::{Event, Outcome};
 use std::task::Poll;
 
 /// The operations that take effect at the next commit.

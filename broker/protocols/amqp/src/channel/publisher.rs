@@ -3,13 +3,12 @@
 use super::confirms::Confirms;
 use super::content::Published;
 use super::context::Context;
+use crate::entry::Message;
 use crate::error::{Exception, ReplyCode};
-use crate::format::Message;
 use crate::publishing::{find_targets, hide_bcc};
 use crate::topology::Targets;
 use crate::wire::Envelope;
-use geminga_broker_core::quota::Arrival;
-
+use geminga_broker_rules::quota::Arrival;
 use std::future::poll_fn;
 
 pub(super) struct Publisher {

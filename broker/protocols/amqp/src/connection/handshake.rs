@@ -9,7 +9,7 @@ use crate::wire::{Arguments, FRAME_MAX, FRAME_MIN, PROTOCOL_HEADER};
 use crate::writer::Writer;
 use amq_protocol::protocol::connection::{AMQPMethod, Start, Tune, TuneOk};
 use amq_protocol::types::{AMQPValue, FieldTable};
-use geminga_broker_core::Core;
+use geminga_broker_gateway::Core;
 use geminga_common::tls::PeerCertificate;
 use std::sync::Arc;
 use std::time::Duration;

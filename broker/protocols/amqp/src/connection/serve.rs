@@ -16,11 +16,10 @@ use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::{AMQPMethod, CloseOk, OpenOk, UpdateSecretOk};
 use bytes::Buf as _;
 use futures::future::BoxFuture;
-use geminga_broker_core::Core;
-use geminga_broker_core::topic::Client;
+use geminga_broker_gateway::Core;
+use geminga_broker_rules::Client;
 use geminga_common::clock::Mono;
 use geminga_common::connections::ConnectionPermit;
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::Stream;
 use std::future::poll_fn;
@@ -33,27 +32,6 @@ use tokio::time::{sleep, timeout};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A client is disconnected after this many heartbeat intervals without a byte.
 const SILENT_TICKS_MAX: u8 = 2;
-
-/// A connection as the tenant's quota sees it.
-struct Peer(u64, String);
-
-impl Client for Peer {
-    fn id(&self) -> u64 {
-        self.0
-    }
-
-    fn address(&self) -> &str {
-        &self.1
-    }
-
-    fn version(&self) -> &str {
-        "amqp"
-    }
-
-    fn probe(&self, _: Duration) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(true))
-    }
-}
 
 /// Serves one connection until it ends.
 pub(crate) async fn serve(
@@ -146,7 +124,7 @@ async fn admit(
     let mut access = Access::new(login.watched.session().clone(), namespace.clone(), login.user.clone());
     access.refresh()?;
     core.catalog().live_policies(&namespace).map_err(|_| missing())?;
-    let peer: Arc<dyn Client> = Arc::new(Peer(core.next_id(), address.to_owned()));
+    let peer = core.client(address, "amqp");
     let quota = login.watched.session().admit(namespace.tenant(), &peer).await?;
     Ok((namespace, access, quota))
 }

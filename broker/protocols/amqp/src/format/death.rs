@@ -1,6 +1,6 @@
 //! The `x-death` headers, which record where and why a message was dead-lettered.
 
-use super::entry::Message;
+use crate::entry::Message;
 use crate::wire::{Property, Table, Value};
 use bytes::Bytes;
 

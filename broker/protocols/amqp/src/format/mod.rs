@@ -1,43 +1,26 @@
-//! AMQP's entry format. `entry` has the stored form, `records` the mapping for other protocols, and `death` the
+//! AMQP's entry format. `records` has the mapping for other protocols, and `death` the
 //! headers of dead letters.
 
 mod death;
-mod entry;
 mod records;
 
-pub(crate) use death::{Death, cycle_queues, is_death_header, last_death};
-pub(crate) use entry::Message;
-
-use crate::wire::Fields;
+use crate::entry::{Message, for_each};
 use bytes::Bytes;
+pub(crate) use death::{Death, cycle_queues, is_death_header, last_death};
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_core::format::{
-    DeclaredTtl, EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal, RestoredNamespace,
+use geminga_broker_catalog::reserved::Table;
+use geminga_broker_gateway::table::Rows;
+use geminga_broker_rules::format::{
+    DeclaredTtl, EntryEncoder, EntryFormat, EntryInfo, Opaque, ReadEntry, Record, Removal, RestoredNamespace,
 };
-use geminga_broker_core::table::{Rows, Table};
+use geminga_broker_rules::stored_message::{QueueMessage, queue_message};
 use geminga_common::names::{NamespaceName, TopicName};
 
 /// Parses entries that AMQP clients have published.
 pub struct AmqpFormat;
 
-fn for_each(payload: &[u8], mut visit: impl FnMut(Message<'_>)) -> Result<(), Opaque> {
-    let mut fields = Fields(payload);
-    while !fields.0.is_empty() {
-        visit(
-            Message::read(&mut fields).ok_or_else(|| Opaque::Malformed("malformed AMQP entry".to_owned()))?,
-        );
-    }
-    Ok(())
-}
-
-/// Passes on the messages of an entry with their indexes. Each is a valid payload of its own.
-pub(crate) fn split(entry: &Bytes, visit: &mut dyn FnMut(u32, Bytes)) -> Option<()> {
-    let mut rest = entry.clone();
-    for_each(entry, |it| visit(it.nth, rest.split_to(it.head_size() + it.body.len()))).ok()
-}
-
 /// Encodes one message of another protocol.
-pub(crate) fn from_record(record: &Record<'_>, arrival_ms: u64) -> Bytes {
+pub fn from_record(record: &Record<'_>, arrival_ms: u64) -> Bytes {
     let mut payload = Vec::new();
     records::put_record(record, arrival_ms, &mut payload);
     payload.into()
@@ -69,6 +52,18 @@ impl EntryFormat for AmqpFormat {
 
     fn decode(&self, payload: &Bytes, _count: u32, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {
         for_each(payload, |message| records::to_record(&message, false, visit))
+    }
+
+    /// Each message is a valid payload of its own.
+    fn queue_messages(&self, read: &ReadEntry, out: &mut Vec<QueueMessage>) -> Result<(), Opaque> {
+        let mut rest = read.entry.payload.clone();
+        for_each(&read.entry.payload, |message| {
+            let payload = rest.split_to(message.head_size() + message.body.len());
+            out.push(QueueMessage {
+                attributes: message.attributes(),
+                ..queue_message(read, message.nth, payload)
+            });
+        })
     }
 
     fn decode_exactly(&self, payload: &Bytes, visit: &mut dyn FnMut(&Record<'_>)) -> Result<(), Opaque> {

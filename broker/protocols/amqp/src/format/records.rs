@@ -1,8 +1,8 @@
 //! Converts messages to and from the records that all protocols share.
 
-use super::entry::Message;
+use crate::entry::Message;
 use crate::wire::{FRAME_MAX, Properties, Property, Value};
-use geminga_broker_core::format::Record;
+use geminga_broker_rules::format::Record;
 use std::borrow::Cow;
 
 const EXCHANGE: &str = "amqp.exchange";

@@ -5,13 +5,14 @@
 
 use super::messages::describe_properties;
 use super::{Management, Result, call};
+use crate::entry::Message;
 use crate::error::Exception;
-use crate::format::{Message, is_death_header, last_death};
+use crate::format::{is_death_header, last_death};
+use crate::queue::{Delivery, Outcome, QueueError, Receipt, Token};
 use crate::topology::QueueEntry;
 use bytes::Bytes;
 use geminga_broker_catalog::inventory::{Preview, QueueRedrive, QueuedMessage};
-use geminga_broker_core::Core;
-use geminga_broker_queue::{Delivery, Outcome, QueueError, Receipt, Token};
+use geminga_broker_gateway::Core;
 use serde_json::Value as Json;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::presence::{Connection, Consumer};
 use crate::server::AmqpServer;
 use geminga_broker_auth::{Permission, Resource};
-use geminga_broker_core::Session;
+use geminga_broker_gateway::Session;
 use serde_json::{Value as Json, json};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,14 +1,14 @@
 //! Publishes and gets single messages.
 
 use super::{Management, Result, call, parse, short};
+use crate::entry::Message;
 use crate::error::Exception;
-use crate::format::Message;
 use crate::publishing::{SizeLimit, check_properties, find_targets, hide_bcc};
+use crate::queue::{Delivery, Outcome, QueueError};
 use crate::topology::Targets;
 use crate::wire::{Arguments, FRAME_MAX, Properties, Property};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_queue::{Delivery, Outcome, QueueError};
+use geminga_broker_rules::quota::Arrival;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 

@@ -3,15 +3,15 @@
 use super::{Management, Result, arguments, call, flag, short};
 use crate::declarations::check_queue;
 use crate::error::Exception;
+use crate::queue::{Flow, Stats};
 use crate::topology::{Destination, Queue, QueueEntry, QueueType, Request, Topology};
 use futures::StreamExt as _;
-use geminga_broker_queue::{Flow, Stats};
 use geminga_common::rng::Rng;
 use serde_json::{Value as Json, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use geminga_broker_queue::DeleteIf as QueueDeletion;
+pub(super) use crate::queue::DeleteIf;
 
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most queues that are asked for their counts at a time.
@@ -138,7 +138,7 @@ impl Queues<'_> {
     }
 
     /// Deletes a queue. An exclusive one needs an administrator.
-    pub async fn delete_queue(self, name: &str, condition: QueueDeletion) -> Result<()> {
+    pub async fn delete_queue(self, name: &str, condition: DeleteIf) -> Result<()> {
         self.0.access.check_deletion(&short(name)?)?;
         let is_admin = self.0.is_admin();
         let user = |topology: &Topology| {

@@ -4,16 +4,16 @@ use crate::access::Access;
 use crate::topology::{Binding, Destination, Exchange, Queue, Request};
 use crate::wire::{Arguments, Value};
 use geminga_broker_auth::Credentials;
-use geminga_broker_core::Plugins;
-use geminga_broker_core::session::LoginRequest;
-use geminga_broker_core::testing::TestCluster;
-use geminga_broker_core::testing::auth::secure_core;
+use geminga_broker_gateway::session::LoginRequest;
+use geminga_broker_node::testing::auth::secure_node;
+use geminga_broker_node::testing::{Plugins, TestCluster};
 use geminga_common::names::NamespaceName;
 
 #[tokio::test]
 async fn changes_that_redirect_messages_need_more_than_one_grant() {
     let cluster = TestCluster::new(3);
-    let core = secure_core(&cluster, Plugins::default()).await;
+    let node = secure_node(&cluster, Plugins::default()).await;
+    let core = node.core().clone();
     let queue = Queue { name: "q".into(), ..Queue::default() };
     let mut arguments = Arguments::default();
     let bind = |destination| {

@@ -1,10 +1,11 @@
 //! Stored formats, conversion, and parsers under corrupted input.
 
-use crate::format::{AmqpFormat, Death, Message, cycle_queues, from_record, split};
+use crate::entry::{Message, split};
+use crate::format::{AmqpFormat, Death, cycle_queues, from_record};
 use crate::topology::{Binding, Change, Destination, Exchange, Owner, Queue, Row};
 use crate::wire::{Arguments, FRAME_MIN, Output, Properties, Property, Table, Value};
 use amq_protocol::protocol::basic::{AMQPMethod, Consume, Publish};
-use geminga_broker_core::format::EntryFormat as _;
+use geminga_broker_rules::format::EntryFormat as _;
 use geminga_common::rng::Rng;
 
 fn properties() -> Vec<u8> {

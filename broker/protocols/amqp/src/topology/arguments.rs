@@ -1,8 +1,8 @@
 //! The arguments of `queue.declare`. Those that RabbitMQ does not know have no effect there or here.
 
 use crate::error::Exception;
+use crate::queue::{Overflow, Settings};
 use crate::wire::{Table, Value};
-use geminga_broker_queue::{Overflow, Settings};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 use super::rows::{Change, Destination, Row};
 use super::state::{QueueEntry, Topology};
 use crate::names::topic_of;
-use geminga_broker_core::format::DeclaredTtl;
-use geminga_broker_core::table::Rows;
-use geminga_broker_queue::declared_ttl;
+use crate::queue::declared_ttl;
+use geminga_broker_gateway::table::Rows;
+use geminga_broker_rules::format::DeclaredTtl;
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::rng::Rng;
 use std::collections::BTreeSet;

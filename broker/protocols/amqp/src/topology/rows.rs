@@ -12,8 +12,8 @@
 
 use crate::wire::{Arguments, put_short};
 use geminga_broker_catalog::Classes;
-use geminga_broker_core::table::{ROW_OVERHEAD, RowChange};
 use geminga_broker_dispatch::hashing::murmur3_31;
+use geminga_broker_gateway::table::{ROW_OVERHEAD, RowChange};
 use geminga_common::names::percent_encode;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -103,7 +103,7 @@ pub(crate) struct Queue {
     pub(crate) id: u64,
     pub(crate) durable: bool,
     pub(crate) auto_delete: bool,
-    /// The [home](geminga_broker_core::home) at which it was first declared.
+    /// The [home](geminga_broker_gateway::home) at which it was first declared.
     pub(crate) home: u64,
     /// Set if the queue is exclusive.
     pub(crate) owner: Option<Owner>,

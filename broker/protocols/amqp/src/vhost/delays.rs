@@ -1,38 +1,34 @@
 //! The messages of delayed exchanges. They are delayed messages of one topic, with the exchange as their key.
 //! The broker that owns the topology routes them when they are due, so that they keep their order.
 
-use crate::format::Message;
+use crate::entry::Message;
+use crate::queue::{QueueError, Receipt};
 use crate::topology::{DELAY, delay_ms};
 use crate::wire::Value;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use geminga_broker_catalog::reserved::DELAYED_TOPIC;
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_core::rpc::mailbox::Mailbox;
-use geminga_broker_core::rpc::{Room, Window};
-use geminga_broker_core::topic::{Client, Start};
-use geminga_broker_core::{Core, Session};
-use geminga_broker_lease::{
-    self as lease, LeaseError, Leases, PublishOptions, Publisher, Receiver, SubscribeOptions,
+use geminga_broker_gateway::{
+    self as gateway, Core, GatewayError, Mover, PublishOptions, Publisher, Session, Start,
 };
-use geminga_broker_queue::{QueueError, Receipt};
+use geminga_broker_rpc::mailbox::Mailbox;
+use geminga_broker_rpc::{Room, Window};
+use geminga_broker_rules::Client;
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The bytes of messages that are not stored yet, with [`OVERHEAD`] for each.
 const WINDOW_BYTES: usize = 4 << 20;
 const OVERHEAD: usize = 512;
-/// How long a publish rate may keep a due message from its queues, before it is routed again.
-const LEASE: Duration = Duration::from_secs(3600);
 
-type Waiting = (Arrival, lease::Message, oneshot::Sender<Result<(), QueueError>>, Room);
+type Waiting = (Arrival, gateway::Message, oneshot::Sender<Result<(), QueueError>>, Room);
 
 pub(super) struct Delays {
-    topic: lease::Topic,
+    topic: gateway::Topic,
     client: Arc<dyn Client>,
     waiting: Mailbox<Waiting>,
     window: Window,
@@ -42,9 +38,9 @@ fn subscription() -> SubscriptionName {
     SubscriptionName::parse("delayed-exchanges").expect("a valid subscription name")
 }
 
-fn refusal(error: LeaseError) -> QueueError {
+fn refusal(error: GatewayError) -> QueueError {
     match error {
-        LeaseError::Unavailable(_) => QueueError::Unavailable,
+        GatewayError::Unavailable(_) => QueueError::Unavailable,
         error => QueueError::Refused(error.to_string()),
     }
 }
@@ -58,12 +54,12 @@ pub(super) fn when_due(stored: &[u8], now_ms: u64) -> Option<Bytes> {
 }
 
 impl Delays {
-    pub(super) fn new(core: &Arc<Core>, leases: &Leases, namespace: &NamespaceName) -> Self {
+    pub(super) fn new(core: &Arc<Core>, namespace: &NamespaceName) -> Self {
         let name =
             TopicName::new(Domain::Persistent, namespace.clone(), DELAYED_TOPIC).expect("a valid topic name");
         Self {
-            topic: leases.topic(&Session::internal(core, namespace), &name),
-            client: leases.client("local", "amqp"),
+            topic: Session::internal(core, namespace).topic(&name),
+            client: core.client("local", "amqp"),
             waiting: Mailbox::default(),
             window: Window::new(WINDOW_BYTES),
         }
@@ -77,19 +73,19 @@ impl Delays {
         let room = self.window.reserve(payload.len() + OVERHEAD).await;
         self.waiting.put((
             arrival,
-            lease::Message { key: Some(exchange), deliver_at_ms, payload, ..Default::default() },
+            gateway::Message { key: Some(exchange), deliver_at_ms, payload, ..Default::default() },
             reply,
             room,
         ));
         receipt
     }
 
-    async fn create(&self) -> Result<(), LeaseError> {
+    async fn create(&self) -> Result<(), GatewayError> {
         self.topic.create().await?;
         self.topic.create_subscription(&subscription(), Start::Earliest).await
     }
 
-    async fn publisher(&self, arrival: Arrival) -> Result<Publisher, LeaseError> {
+    async fn publisher(&self, arrival: Arrival) -> Result<Publisher, GatewayError> {
         self.create().await?;
         // The topic keeps the messages even if an administrator has deleted the subscription.
         self.topic.publisher_for(arrival, &self.client, true).await
@@ -98,7 +94,7 @@ impl Delays {
     /// Stores the queued messages in order.
     pub(super) async fn store(&self) -> Infallible {
         // One for each kind of arrival.
-        let mut publishers: [Option<Result<Publisher, LeaseError>>; 2] = [None, None];
+        let mut publishers: [Option<Result<Publisher, GatewayError>>; 2] = [None, None];
         let mut storing = FuturesUnordered::new();
         let options = PublishOptions { partition: Some(0), is_local: true, ..PublishOptions::default() };
         loop {
@@ -112,7 +108,7 @@ impl Delays {
                     missing => missing.insert(Box::pin(self.publisher(arrival)).await),
                 };
                 let stored =
-                    opened.as_ref().map(|it| it.publish(&[message], options)).map_err(LeaseError::clone);
+                    opened.as_ref().map(|it| it.publish(&[message], options)).map_err(GatewayError::clone);
                 storing.push(async move {
                     let _may_be_unwanted =
                         reply.send(async { stored?.await.map(drop) }.await.map_err(refusal));
@@ -123,10 +119,8 @@ impl Delays {
         }
     }
 
-    pub(super) async fn receiver(&self) -> Result<Receiver, LeaseError> {
+    pub(super) async fn mover(&self) -> Result<Mover<'_>, GatewayError> {
         self.create().await?;
-        let options =
-            SubscribeOptions { name: subscription(), durable: true, fifo: false, start: Start::Earliest };
-        self.topic.receiver(&self.client, options, LEASE).await
+        Mover::open(&self.topic, &self.client, subscription()).await
     }
 }

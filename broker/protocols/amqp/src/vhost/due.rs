@@ -3,18 +3,16 @@
 use super::delays::when_due;
 use super::host::Vhost;
 use super::link::shard_of;
-use crate::format::Message;
-use geminga_broker_core::Session;
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_core::rpc::Router as _;
-use geminga_broker_lease::{Delivery, LeaseError};
-use geminga_broker_queue::{QueueError, Receipt};
+use crate::entry::Message;
+use crate::queue::{QueueError, Receipt};
+use geminga_broker_gateway::{Delivery, GatewayError, Session};
+use geminga_broker_rpc::Router as _;
+use geminga_broker_rules::quota::Arrival;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const BATCH_MAX: u32 = 512;
-/// How often the owner of the topology is checked, and a refused message is repeated.
+/// How often the owner of the topology is checked.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 async fn is_responsible(vhost: &Vhost) -> bool {
@@ -41,37 +39,33 @@ pub(super) async fn run(vhost: &Vhost) -> Infallible {
 }
 
 /// Returns when this broker is no longer responsible.
-async fn route_all(vhost: &Vhost) -> Result<(), LeaseError> {
-    let mut receiver = vhost.delays.receiver().await?;
+async fn route_all(vhost: &Vhost) -> Result<(), GatewayError> {
+    let mut mover = vhost.delays.mover().await?;
     let mut checks = tokio::time::interval(INTERVAL);
-    receiver.set_ceiling(BATCH_MAX);
     loop {
         let due = tokio::select! {
-            due = receiver.recv_due() => due?,
-            _ = checks.tick() => if is_responsible(vhost).await { continue } else { return Ok(()) },
+            due = mover.due() => due?,
+            _ = checks.tick() => if is_responsible(vhost).await { continue } else { break },
         };
-        let mut sent = Vec::new();
         for delivery in due {
-            let ended = || LeaseError::Unavailable("the virtual host has ended".to_owned());
-            sent.push((delivery.receipt, send(vhost, delivery).await.ok_or_else(ended)?));
+            let receipt = delivery.receipt;
+            let ended = || GatewayError::Unavailable("the virtual host has ended".to_owned());
+            let copies = send(vhost, delivery).await.ok_or_else(ended)?;
+            mover.track(receipt, are_stored(vhost, copies));
         }
-        for (receipt, copies) in sent {
-            let mut refusal = None;
-            for copy in copies {
-                // Dropping at a length limit is the behaviour that the queue was declared with.
-                refusal = refusal
-                    .or(copy.await.err().filter(|it| !matches!(it, QueueError::Full | QueueError::Deleted)));
-            }
-            match refusal {
-                None => receiver.queue_ack(receipt),
-                Some(error) => {
-                    vhost.warn(&error, "a delayed message was refused; retrying");
-                    receiver.release(receipt, INTERVAL)
-                }
-            };
-        }
-        receiver.flush();
     }
+    mover.finish().await;
+    Ok(())
+}
+
+async fn are_stored(vhost: &Vhost, copies: Vec<Receipt>) -> bool {
+    let mut refusal = None;
+    for copy in copies {
+        // Dropping at a length limit is the behaviour that the queue was declared with.
+        refusal =
+            refusal.or(copy.await.err().filter(|it| !matches!(it, QueueError::Full | QueueError::Deleted)));
+    }
+    refusal.inspect(|error| vhost.warn(error, "a delayed message was refused; retrying")).is_none()
 }
 
 async fn send(vhost: &Vhost, Delivery { message: stored, .. }: Delivery) -> Option<Vec<Receipt>> {

@@ -3,8 +3,9 @@
 use super::link::{Hello, LEASE, ToCoordinator, ToFollower};
 use crate::error::Exception;
 use crate::topology::{Change, Request, Topology};
-use geminga_broker_core::rpc::{CancellationToken, Client, Requests, Room, RouteError};
-use geminga_broker_core::{Session, TopicError};
+use geminga_broker_gateway::Session;
+use geminga_broker_rpc::{Client, Requests, Room, RouteError};
+use geminga_broker_rules::TopicError;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::tenant_pool::CpuBudget;
 use parking_lot::RwLock;
@@ -12,6 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
+use tokio_util::sync::CancellationToken;
 
 pub(super) struct State {
     pub(super) topology: Topology,

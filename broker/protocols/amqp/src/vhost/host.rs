@@ -3,23 +3,23 @@
 use super::delays::Delays;
 use super::replica::Replica;
 use crate::bridge;
+use crate::entry::Message;
 use crate::error::{Exception, ReplyCode, described};
-use crate::format::{Death, Message, cycle_queues, last_death};
+use crate::format::{Death, cycle_queues, last_death};
 use crate::metrics::Metrics;
 use crate::names::{SUBSCRIPTION, topic_of};
+use crate::queue::{DeadLetter, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Receipt, Stats};
 use crate::topology::{BRIDGE, Owner, Queue, QueueEntry, Request, Routed, Targets, route};
 use crate::wire::{Property, Value};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use geminga_broker_catalog::reserved::is_bridged;
-use geminga_broker_core::Core;
-use geminga_broker_core::home::Home;
-use geminga_broker_core::quota::Arrival;
 use geminga_broker_dispatch::hashing::murmur3_31;
-use geminga_broker_queue::{
-    DeadLetter, DeathReason, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Receipt, Stats,
-};
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::home::Home;
+use geminga_broker_queue::DeathReason;
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::NamespaceName;
 use std::convert::Infallible;

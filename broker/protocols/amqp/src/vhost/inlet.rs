@@ -2,13 +2,13 @@
 
 use super::registry::Vhosts;
 use crate::bridge::from_mqtt;
-use crate::format::Message;
+use crate::entry::Message;
+use crate::queue::{QueueError, Receipt};
 use crate::topology::{BRIDGE, Routed, Targets, route};
 use crate::wire::FRAME_MAX;
 use futures::future::{BoxFuture, join_all};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::bridge::{Bridged, Inlet, Queued};
-use geminga_broker_queue::{QueueError, Receipt};
+use geminga_broker_gateway::bridge::{Bridged, Inlet, Queued};
+use geminga_broker_rules::TopicError;
 use geminga_common::names::NamespaceName;
 
 impl Vhosts {

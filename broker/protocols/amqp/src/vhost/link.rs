@@ -2,8 +2,9 @@
 
 use crate::error::Exception;
 use crate::topology::{Change, Request, Row};
-use geminga_broker_core::rpc::{Kind, Message, Opening};
-use geminga_broker_core::table::{ShardId, Table};
+use geminga_broker_catalog::reserved::Table;
+use geminga_broker_gateway::table::ShardId;
+use geminga_broker_rpc::{Kind, Message, Opening};
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -6,17 +6,13 @@ use super::due;
 use super::host::{Vhost, WAKE_INTERVAL};
 use super::link::Hello;
 use super::replica::Replica;
-use crate::format::{self, Message};
 use crate::metrics::Metrics;
 use crate::presence::Connections;
-use bytes::Bytes;
+use crate::queue::{DeadLetter, Protocol, QueueError, QueueSpec, Queues, Settings};
 use futures::future::BoxFuture;
-use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::Changes;
-use geminga_broker_core::Core;
-use geminga_broker_core::idle::{Held, Users};
-use geminga_broker_lease::Leases;
-use geminga_broker_queue::{Attributes, DeadLetter, Protocol, QueueError, QueueSpec, Queues, Settings};
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::idle::{Held, Users};
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
@@ -34,7 +30,6 @@ pub(crate) struct Vhosts {
     /// The RPC layer serves them only while they exist.
     _coordinators: Arc<Coordinators>,
     queues: Arc<Queues>,
-    leases: Arc<Leases>,
     pub(crate) connections: Connections,
     pub(crate) default_namespace: OnceLock<NamespaceName>,
     open: Arc<Hosts>,
@@ -42,7 +37,7 @@ pub(crate) struct Vhosts {
 }
 
 impl Vhosts {
-    pub(crate) fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Arc<Self> {
+    pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
         let with_delays = Arc::<Changes<NamespaceName>>::default();
         let coordinators = Arc::new(Coordinators::new(core, with_delays.clone()));
         core.rpc().serve_in_tasks(&coordinators, |it, _, hello: Hello, stream| it.forward(hello, stream));
@@ -51,7 +46,6 @@ impl Vhosts {
             metrics: Arc::default(),
             _coordinators: coordinators,
             queues: Queues::start(core, this.clone()),
-            leases: leases.clone(),
             connections: Connections::default(),
             default_namespace: OnceLock::new(),
             open: Arc::default(),
@@ -115,7 +109,7 @@ impl Vhosts {
             process,
             topology,
             queues: self.queues.clone(),
-            delays: Delays::new(&self.core, &self.leases, &namespace),
+            delays: Delays::new(&self.core, &namespace),
             metrics: self.metrics.clone(),
             core: self.core.clone(),
         });
@@ -161,25 +155,6 @@ async fn close_when_idle(starting: Held<Vhost>, users: &Users, open: &Hosts) {
 }
 
 impl Protocol for Vhosts {
-    fn kind(&self) -> Kind {
-        Kind::Amqp
-    }
-
-    fn split(&self, entry: &Bytes, visit: &mut dyn FnMut(u32, Bytes)) -> Option<()> {
-        format::split(entry, visit)
-    }
-
-    fn attributes(&self, message: &[u8]) -> Attributes {
-        let message = Message::decode(message).unwrap_or_default();
-        let properties = message.parsed_properties();
-        Attributes {
-            arrival_ms: message.arrival_ms,
-            ttl_ms: properties.ttl_ms(),
-            priority: properties.priority().unwrap_or(0),
-            size: message.body.len() as u32,
-        }
-    }
-
     fn settings<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Result<Settings, QueueError>> {
         Box::pin(async {
             let entry = self

@@ -6,7 +6,6 @@ use crate::refusal::Refusal;
 use geminga_broker_catalog::Policies;
 use geminga_broker_catalog::acls::Operation;
 use geminga_broker_catalog::client_quotas::{ClientQuotas, QuotaEntity, Selector};
-use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::describe_client_quotas_response::{EntityData, EntryData, ValueData};

@@ -4,7 +4,6 @@ use super::{BROKER_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE, cluster_admin};
 use crate::context::Context;
 use crate::refusal::Refusal;
 use geminga_broker_catalog::acls::Operation;
-use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};

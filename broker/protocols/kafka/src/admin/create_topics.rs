@@ -12,7 +12,7 @@ use geminga_broker_catalog::acls::Operation;
 use geminga_broker_catalog::{
     NamespaceError, PARTITIONS_MAX, PartitionedTopicMetadata, TopicDescription, TopicRecord,
 };
-use geminga_broker_core::session::Admin;
+use geminga_broker_gateway::session::Admin;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;

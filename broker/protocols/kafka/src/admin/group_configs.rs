@@ -8,7 +8,6 @@ use crate::groups::ConfigChange;
 use crate::groups::state::limits::ID_BYTES_MAX;
 use crate::refusal::Refusal;
 use geminga_broker_catalog::acls::Operation;
-use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError;
 use std::collections::HashSet;
 

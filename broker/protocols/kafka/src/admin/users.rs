@@ -1,12 +1,11 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials, for the users of the client's tenant.
 
-use super::{ITEMS_MAX, audited, check_count, cluster_admin, invalid_request};
+use super::{ITEMS_MAX, audited, check_count, cluster_admin};
 use crate::context::Context;
 use crate::refusal::Refusal;
 use geminga_broker_auth::{Permission, check_user_name, scram};
 use geminga_broker_catalog::acls::Operation;
 use geminga_broker_catalog::{Account, ScramCredential, ScramMechanism};
-use geminga_common::metadata::cluster_level::Level;
 use kafka_protocol::ResponseError::{
     ClusterAuthorizationFailed, DuplicateResource, ResourceNotFound, UnacceptableCredential,
     UnsupportedSaslMechanism,

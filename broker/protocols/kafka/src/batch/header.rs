@@ -11,7 +11,7 @@
 
 use super::BatchError;
 use bytes::{Buf as _, BufMut as _, Bytes};
-use geminga_broker_core::topic::BatchSequence;
+use geminga_broker_rules::format::BatchSequence;
 use geminga_common::checksum::crc32c;
 
 pub(crate) const HEADER_LEN: usize = 61;

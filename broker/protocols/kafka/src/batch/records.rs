@@ -5,7 +5,7 @@
 
 use super::BatchError;
 use super::header::{BatchHeader, LOG_APPEND_TIME};
-use geminga_broker_core::format::Record;
+use geminga_broker_rules::format::Record;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 const HEADERS_MAX: i64 = 1 << 16;

@@ -5,7 +5,7 @@ use super::validate::{Rules, validate};
 use super::{BatchError, compression, records};
 use crate::format::KafkaFormat;
 use bytes::Bytes;
-use geminga_broker_core::format::{EntryFormat as _, Record, Removal};
+use geminga_broker_rules::format::{EntryFormat as _, Record, Removal};
 use geminga_common::rng::Rng;
 use kafka_protocol::records::RecordBatchDecoder;
 

@@ -5,8 +5,8 @@ use super::header::{BatchHeader, CHECKED_FROM, CODEC, CONTROL, HEADER_LEN, LOG_A
 use super::{BatchError, records};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Kind, Payload};
-use geminga_broker_core::format::Record;
-use geminga_broker_core::topic::NewBatch;
+use geminga_broker_rules::format::Record;
+use geminga_broker_topic::NewBatch;
 use geminga_common::checksum::{Crc32c, crc32c};
 
 /// A subscription cannot track the messages of a larger batch.

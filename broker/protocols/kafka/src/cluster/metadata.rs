@@ -8,7 +8,7 @@ use crate::catalog::{TopicInfo, topic_name};
 use crate::context::Context;
 use crate::{acl_operations, admin};
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_core::topology::Leader;
+use geminga_broker_gateway::topology::Leader;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_topic_partitions_response::{

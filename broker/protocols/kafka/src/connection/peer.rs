@@ -2,10 +2,11 @@
 
 use crate::limits::IDLE_TIMEOUT;
 use futures::future::BoxFuture;
-use geminga_broker_core::topic::Client;
+use geminga_broker_rules::Client;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Checks per timeout. Periodic checks save a timer update for each request.

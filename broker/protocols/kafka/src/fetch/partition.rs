@@ -4,11 +4,10 @@ use super::source::{Batches, Source};
 use crate::batch::header::{BatchHeader, CONTROL, TRANSACTIONAL};
 use crate::batch::records;
 use crate::context::Context;
-
 use bytes::Bytes;
-
-use geminga_broker_core::format::Record;
-use geminga_broker_core::topic::{Bounds, LogQuery};
+use geminga_broker_rules::Bounds;
+use geminga_broker_rules::format::Record;
+use geminga_broker_topic::LogQuery;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use std::sync::LazyLock;

@@ -5,12 +5,10 @@ use super::response;
 use super::source::Source;
 use crate::catalog::TopicInfo;
 use crate::context::Context;
-
 use bytes::Bytes;
 use futures::future::{join_all, select_all};
 use geminga_broker_auth::TopicOperation;
-
-use geminga_broker_core::topic::LogQuery;
+use geminga_broker_topic::LogQuery;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;

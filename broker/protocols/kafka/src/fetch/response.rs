@@ -64,7 +64,8 @@ mod tests {
     use super::*;
     use crate::batch::header::BatchHeader;
     use bytes::BytesMut;
-    use geminga_broker_core::topic::{Bounds, LogQuery};
+    use geminga_broker_rules::Bounds;
+    use geminga_broker_topic::LogQuery;
     use kafka_protocol::messages::FetchResponse;
     use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
     use kafka_protocol::protocol::{Encodable as _, StrBytes};

@@ -8,7 +8,7 @@ use crate::groups::state::rows::Identity;
 use crate::groups::state::step::GroupResult;
 use geminga_broker_auth::TopicOperation;
 use geminga_broker_catalog::acls::Operation;
-use geminga_broker_core::idle::Held;
+use geminga_broker_gateway::idle::Held;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use std::net::SocketAddr;

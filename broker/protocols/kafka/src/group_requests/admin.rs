@@ -11,7 +11,7 @@ use crate::groups::state::group::Membership;
 use crate::groups::state::step::GroupResult;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_catalog::acls::Operation;
-use geminga_broker_core::groups::{Deletion, Detail, GroupQuery, GroupState};
+use geminga_broker_gateway::groups::{Deletion, Detail, GroupQuery, GroupState};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup as ConsumerGroup, Member, TopicPartitions,

@@ -11,7 +11,7 @@ use crate::groups::state::step::{GroupResult, Sender};
 use crate::transaction_requests::verify_offset_commit;
 use bytes::Bytes;
 use geminga_broker_catalog::acls::Operation;
-use geminga_broker_core::idle::Held;
+use geminga_broker_gateway::idle::Held;
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_commit_response::{

@@ -11,17 +11,18 @@ use crate::configs::Configs;
 use crate::configs::groups::GroupSettings;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
+use geminga_broker_catalog::reserved::Table;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_core::groups::{
+use geminga_broker_gateway::Core;
+use geminga_broker_gateway::groups::{
     Deletion, GroupQuery, GroupSource, GroupStatus, OffsetChange, ResetPlan, ResetRefusal, ResetTarget,
 };
-use geminga_broker_core::idle::Held;
-use geminga_broker_core::state_table::{Coordinator, Idle, StateTable};
-use geminga_broker_core::table::{ShardId, Table};
-use geminga_broker_core::topic::Bounds;
-use geminga_broker_core::topology::Membership;
-use geminga_broker_core::transaction::Outcome;
-use geminga_broker_core::{Core, TopicError};
+use geminga_broker_gateway::idle::Held;
+use geminga_broker_gateway::state_table::{Coordinator, Idle, StateTable};
+use geminga_broker_gateway::topology::Membership;
+use geminga_broker_rules::transaction::Outcome;
+use geminga_broker_rules::{Bounds, TopicError};
+use geminga_broker_topic::table::ShardId;
 use geminga_common::error::Coded as _;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::{NamespaceName, TopicName};

@@ -6,7 +6,7 @@ use crate::wire;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use geminga_broker_auth::scram::Login;
 use geminga_broker_catalog::mirrors::MirrorSasl;
-use geminga_broker_core::topology::Endpoint;
+use geminga_broker_gateway::topology::Endpoint;
 use geminga_common::tls::{self, Stream};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, SaslAuthenticateRequest, SaslHandshakeRequest};

@@ -3,7 +3,7 @@
 use super::connection::{Connection, check};
 use super::link::Link;
 use anyhow::{Context as _, Result, anyhow};
-use geminga_broker_core::topology::Endpoint;
+use geminga_broker_gateway::topology::Endpoint;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};

@@ -3,11 +3,11 @@
 
 use crate::catalog::TopicInfo;
 use futures::StreamExt as _;
-use geminga_broker_core::rpc::{Key, Kind, Message, Opening, Router as _, Stream};
-use geminga_broker_core::session::Logs;
-use geminga_broker_core::topic::CursorProgress;
-use geminga_broker_core::{Core, Session, TopicError};
-use geminga_common::metadata::cluster_level::Level;
+use geminga_broker_gateway::session::Logs;
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_rpc::{Key, Kind, Message, Opening, Router as _, Stream};
+use geminga_broker_rules::TopicError;
+use geminga_broker_topic::CursorProgress;
 use geminga_common::names::{SubscriptionName, TopicName};
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};

@@ -3,14 +3,16 @@
 use crate::configs::groups::GroupSettings;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
-use geminga_broker_core::topic::{IndexedCursor, ReadEntry, Work, WorkProtocol, WorkQueue};
-use geminga_broker_core::{Reply, TopicError};
-use geminga_broker_dispatch::work::{self, Claim, Demand, EARLIER_HOLDER, Outcome, Receipt, Sink, Stats};
+use geminga_broker_queue::{Claim, Demand, EARLIER_HOLDER, Outcome, Receipt, Sink, Stats};
+use geminga_broker_rules::stored_message::StoredMessage;
+use geminga_broker_rules::{Reply, TopicError};
+use geminga_broker_topic::{ConsumerConfig, QueueEvent, SubscriptionHandle, Work, WorkQueue};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::share_fetch_request::AcknowledgementBatch;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::{OnceCell, mpsc};
 
 /// The types of acknowledgements. A gap is an offset without a record.
@@ -22,40 +24,6 @@ const RENEW: i8 = 4;
 
 /// A topic id and a partition index.
 pub(crate) type Partition = (uuid::Uuid, i32);
-
-/// A batch with its offsets.
-type Batch = Arc<(Range<u64>, Bytes)>;
-
-struct Sharing {
-    is_closed: Arc<AtomicBool>,
-}
-
-impl WorkProtocol for Sharing {
-    type Sink = Poll;
-
-    fn kind(&self) -> Kind {
-        Kind::KafkaBatch
-    }
-
-    /// The batch is not unpacked. Clients acknowledge the offsets that it has no record for.
-    fn split(&self, read: &ReadEntry, out: &mut Vec<work::Message<Batch>>) -> Result<(), String> {
-        let batch = Arc::new((read.indexes(), read.entry.payload.clone()));
-        let bytes = batch.1.len().div_ceil(read.entry.header.messages.max(1) as usize);
-        let attributes = Default::default();
-        out.extend(read.indexes().map(|index| work::Message {
-            index,
-            attributes,
-            key: None,
-            bytes,
-            content: batch.clone(),
-        }));
-        Ok(())
-    }
-
-    fn closed(&self) {
-        self.is_closed.store(true, Relaxed);
-    }
-}
 
 /// The records that a client has got from one partition.
 #[derive(Default)]
@@ -149,9 +117,9 @@ impl AttemptLimit {
 }
 
 impl Sink for Poll {
-    type Content = Batch;
+    type Content = StoredMessage;
 
-    fn accepts(&self, index: u64, _: &Batch) -> bool {
+    fn accepts(&self, index: u64, _: &StoredMessage) -> bool {
         index >= self.deleted_below
     }
 
@@ -167,15 +135,17 @@ impl Sink for Poll {
         }
     }
 
-    fn deliver(&mut self, Receipt { index, attempt, .. }: Receipt, batch: Batch) {
+    fn deliver(&mut self, Receipt { index, attempt, .. }: Receipt, message: StoredMessage) {
+        let first = index - u64::from(message.place.nth);
+        let batch = first..first + u64::from(message.place.batch_size);
         if self.acquired.runs.is_empty() {
-            self.retries_left = self.attempts.records_max(attempt, batch.0.end - batch.0.start);
+            self.retries_left = self.attempts.records_max(attempt, batch.end - batch.start);
         }
         self.retries_left = self.retries_left.map(|left| left.saturating_sub(1));
-        if self.batch != batch.0 {
-            self.batch = batch.0.clone();
-            self.room.bytes = self.room.bytes.saturating_sub(batch.1.len());
-            self.acquired.batches.push((batch.0.start, batch.1.clone()));
+        if self.batch != batch {
+            self.batch = batch;
+            self.room.bytes = self.room.bytes.saturating_sub(message.payload.len());
+            self.acquired.batches.push((first, message.payload));
         }
         match self.acquired.runs.last_mut() {
             Some((offsets, count)) if (offsets.end, *count) == (index, attempt) => offsets.end += 1,
@@ -198,7 +168,7 @@ impl Drop for Poll {
 /// The queue of all local members of a group. It closes with its last holder, or when its topic is unloaded.
 #[derive(Default)]
 pub(crate) struct SharedQueue {
-    queue: OnceCell<WorkQueue<Sharing>>,
+    queue: OnceCell<WorkQueue>,
     is_closed: Arc<AtomicBool>,
 }
 
@@ -211,10 +181,16 @@ impl SharedQueue {
     pub(crate) async fn hold<E: From<TopicError>>(
         self: Arc<Self>,
         id: u64,
-        cursor: impl Future<Output = Result<IndexedCursor, E>>,
+        cursor: impl Future<Output = Result<SubscriptionHandle, E>>,
     ) -> Result<Holder, E> {
         let open = async || {
-            let queue = cursor.await?.work(Sharing { is_closed: self.is_closed.clone() }).await;
+            let is_closed = self.is_closed.clone();
+            let config = ConsumerConfig::new(Kind::KafkaBatch, move |event| {
+                if let QueueEvent::Closed = event {
+                    is_closed.store(true, Relaxed);
+                }
+            });
+            let queue = cursor.await?.consume(config).await;
             let queue = queue.inspect_err(|_| self.is_closed.store(true, Relaxed))?;
             // The sessions of an earlier owner have ended. As in Kafka, their deliveries do not count.
             queue.run(|work| settle_all(work, EARLIER_HOLDER, Outcome::Unsent));
@@ -225,7 +201,7 @@ impl SharedQueue {
     }
 }
 
-fn settle_all(work: &mut Work<Sharing>, holder: u64, outcome: Outcome) {
+fn settle_all(work: &mut Work, holder: u64, outcome: Outcome) {
     for (index, _) in work.queue.held_by(holder) {
         work.queue.settle(index, Claim::Holder(holder), outcome);
     }
@@ -238,7 +214,7 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    fn run(&self, request: impl FnOnce(&mut Work<Sharing>, u64) + Send + 'static) {
+    fn run(&self, request: impl FnOnce(&mut Work, u64) + Send + 'static) {
         let id = self.id;
         self.shared.queue.get().expect("a holder's queue is open").run(move |work| request(work, id));
     }
@@ -272,7 +248,7 @@ impl Holder {
             poll.deleted_below = work.deleted_below;
             work.queue.set_limits(Some(settings.deliveries_max), Some(settings.locks_max.into()));
             let demand = Demand { messages, bytes: i64::MAX, lease_ms, ..Demand::default() };
-            work.queue.consumers.poll((id, 0), demand, work.now_ms + wait_ms, poll);
+            work.queue.consumers.poll((id, 0), demand, work.now_ms + wait_ms, Box::new(poll));
         });
     }
 
@@ -330,7 +306,7 @@ pub(crate) fn are_valid(batches: &[AcknowledgementBatch], allows_renewal: bool) 
 }
 
 fn apply(
-    work: &mut Work<Sharing>,
+    work: &mut Work,
     holder: u64,
     batches: &[AcknowledgementBatch],
     lock_ms: u32,

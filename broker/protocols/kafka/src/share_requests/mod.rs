@@ -12,8 +12,3 @@ mod sessions;
 
 pub(crate) use response::Answer;
 pub(crate) use sessions::{SESSIONS_MAX, Sessions};
-
-use crate::context::Context;
-use geminga_broker_core::TopicError;
-use geminga_common::metadata::cluster_level::Level;
-use kafka_protocol::ResponseError;

@@ -1,7 +1,6 @@
 //! The partitions of one share session.
 
 use super::response::Answer;
-
 use crate::catalog::TopicInfo;
 use crate::configs::Reset;
 use crate::configs::groups::GroupSettings;
@@ -15,9 +14,9 @@ use crate::share::registry::ShareGroup;
 use crate::wire::messages::{OPENING_EPOCH, ShareFetchRequest};
 use futures::StreamExt as _;
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::session::Logs;
-use geminga_broker_core::topic::{Client, IndexedCursor};
+use geminga_broker_gateway::session::Logs;
+use geminga_broker_rules::{Client, TopicError};
+use geminga_broker_topic::SubscriptionHandle;
 use geminga_common::clock::Mono;
 use geminga_common::names::{SubscriptionName, TopicName};
 use kafka_protocol::ResponseError;
@@ -127,7 +126,7 @@ impl Partitions {
         cx: &Context,
         topic: &TopicInfo,
         name: &TopicName,
-    ) -> Result<IndexedCursor, OpenError> {
+    ) -> Result<SubscriptionHandle, OpenError> {
         topic.adopt(&cx.session).await?;
         let cursor = Logs(&cx.session).cursor(name, self.name.clone()).await?.following_retention();
         // The coordinator must know every subscription, so that it is deleted with the group.

@@ -5,7 +5,7 @@ use crate::admin;
 use crate::configs::{Configs, Inherited};
 use crate::context::Context;
 use geminga_broker_catalog::{Retention, TopicRecord, encode};
-use geminga_broker_core::testing::TestCluster;
+use geminga_broker_node::testing::TestCluster;
 use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};

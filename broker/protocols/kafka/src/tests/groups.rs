@@ -3,8 +3,8 @@
 use super::{as_role, create, name, start};
 use crate::context::Context;
 use crate::{admin, group_requests};
-use geminga_broker_core::groups::{GroupQuery, GroupSource as _};
-use geminga_broker_core::testing::TestCluster;
+use geminga_broker_gateway::groups::{GroupQuery, GroupSource as _};
+use geminga_broker_node::testing::TestCluster;
 use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_commit_request::{
@@ -177,10 +177,10 @@ async fn a_member_joins_and_leaves_in_every_version() {
 #[tokio::test(start_paused = true)]
 async fn a_waiting_join_is_sent_to_the_next_coordinator() {
     let cluster = TestCluster::new(1);
-    let cx = start(&cluster).await;
+    let (node, cx) = super::start_with_node(&cluster).await;
     join(&cluster, &cx, 3, join_request()).await;
     let mut waiting = pin!(call(&cx, 3, group_requests::join, join_request()));
     assert!(timeout(WAIT, &mut waiting).await.is_err());
-    cx.shared.core.drain(WAIT).await;
+    node.drain(WAIT).await;
     assert_eq!(timeout(WAIT, waiting).await.unwrap().error_code, NotCoordinator.code());
 }

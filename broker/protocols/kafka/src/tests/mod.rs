@@ -11,20 +11,27 @@ use crate::context::Context;
 use crate::testing::context;
 use crate::{KafkaFormat, admin};
 use geminga_broker_auth::Credentials;
-use geminga_broker_core::Plugins;
-use geminga_broker_core::format::EntryFormats;
-use geminga_broker_core::session::LoginRequest;
-use geminga_broker_core::testing::TestCluster;
-use geminga_broker_core::testing::auth::secure_core;
+use geminga_broker_gateway::session::LoginRequest;
+use geminga_broker_node::Node;
+use geminga_broker_node::testing::TestCluster;
+use geminga_broker_node::testing::auth::secure_node;
+use geminga_broker_rules::format::EntryFormats;
+use geminga_broker_topic::loading::Plugins;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::{self, CreateTopicsRequest};
 use std::sync::Arc;
 
-/// The context of the tenant admin of `own/ns`, on a core with the roles of [`secure_core`].
+/// The context of the tenant admin of `own/ns`, on a core with the roles of [`secure_node`].
 async fn start(cluster: &TestCluster) -> Context {
+    start_with_node(cluster).await.1
+}
+
+async fn start_with_node(cluster: &TestCluster) -> (Arc<Node>, Context) {
     let plugins = Plugins { formats: EntryFormats(vec![Arc::new(KafkaFormat)]), ..Plugins::default() };
-    as_role(&context(secure_core(cluster, plugins).await, "own/ns").await, "admin").await
+    let node = secure_node(cluster, plugins).await;
+    let cx = as_role(&context(node.core().clone(), "own/ns").await, "admin").await;
+    (node, cx)
 }
 
 async fn as_role(cx: &Context, role: &str) -> Context {

@@ -7,7 +7,7 @@ use crate::request::Request;
 use crate::wire::lengths::{ELEMENTS_MAX, Field};
 use crate::wire::{Layout, WireError};
 use bytes::BufMut as _;
-use geminga_broker_core::testing::TestCluster;
+use geminga_broker_node::testing::TestCluster;
 use geminga_common::rng::Rng;
 use std::time::Duration;
 

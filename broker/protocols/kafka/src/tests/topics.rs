@@ -6,8 +6,8 @@ use crate::context::Context;
 use crate::{admin, cluster};
 use geminga_broker_catalog::AutoTopicCreation;
 use geminga_broker_catalog::acls::Operation;
-use geminga_broker_core::Config;
-use geminga_broker_core::testing::{TestCluster, TestCore};
+use geminga_broker_node::testing::TestCluster;
+use geminga_broker_rules::Config;
 use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
@@ -61,7 +61,7 @@ async fn a_topic_id_survives_growth_but_not_deletion_and_other_brokers_agree_at_
 
     // The last step of a deletion may run after a client has created the topic again.
     let topic = topic_name(&cx.namespace, "t").unwrap();
-    TestCore::new(cx.shared.core.clone()).admin.namespaces().delete_topic_record(&topic).await.unwrap();
+    cx.shared.core.catalog().delete_topic_record(&topic).await.unwrap();
     let again = cx.shared.catalog.read(&topic).await.unwrap().unwrap();
     assert!(again.record.policies.retention.is_some() && !again.settings.requires_keys);
 }

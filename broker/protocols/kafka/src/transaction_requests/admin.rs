@@ -5,9 +5,10 @@ use crate::context::Context;
 use crate::transactions::producer::{Producer, State};
 use geminga_broker_auth::{NamespaceOperation, Permission};
 use geminga_broker_catalog::acls::{Operation, ResourceType};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::session::Logs;
-use geminga_broker_core::table::{ShardId, Table};
+use geminga_broker_catalog::reserved::Table;
+use geminga_broker_gateway::session::Logs;
+use geminga_broker_rules::TopicError;
+use geminga_broker_topic::table::ShardId;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState};
 use kafka_protocol::messages::{

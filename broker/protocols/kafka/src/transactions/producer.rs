@@ -3,7 +3,7 @@
 //! A participant is durable before it learns of the transaction, and a decision before any participant learns it.
 //! The next transaction starts only after all participants have stored that decision.
 
-use geminga_broker_core::transaction::{Outcome, ProducerTransaction};
+use geminga_broker_rules::transaction::{Outcome, ProducerTransaction};
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};

@@ -6,12 +6,11 @@ pub(crate) use kafka_protocol::messages::*;
 use super::Writer;
 use anyhow::{Context as _, ensure};
 use bytes::{BufMut as _, Bytes, BytesMut};
-use geminga_broker_core::topic::CursorProgress;
-use kafka_protocol::ResponseError;
-use kafka_protocol::messages as codec;
+use geminga_broker_topic::CursorProgress;
 use kafka_protocol::messages::share_fetch_request::{AcknowledgementBatch, FetchPartition, FetchTopic};
 use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
+use kafka_protocol::{ResponseError, messages as codec};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 

@@ -8,6 +8,7 @@ use crate::packet::Ack;
 use crate::packet::encode::{self, Envelope, PublishEncoder};
 use crate::reason::Reason;
 use crate::state::{Flight, Need};
+use geminga_broker_catalog::acls::Operation;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -95,8 +96,9 @@ async fn provide(cx: &Context, encoder: &mut PublishEncoder, need: Need) -> Resu
         },
         Need::Retransmission(flight) => {
             let stored = read_again(cx, &flight).await.map_err(report)?;
-            let stored =
-                stored.filter(|it| cx.access.rules().is_none_or(|rules| rules.may_read(&it.message.topic)));
+            let stored = stored.filter(|it| {
+                cx.access.rules().is_none_or(|rules| rules.allows(Operation::Read, &it.message.topic))
+            });
             retransmit(cx, encoder, flight.id as u16, stored).await
         }
     }

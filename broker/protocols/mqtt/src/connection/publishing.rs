@@ -13,7 +13,7 @@ use crate::packet::Version;
 use crate::reason::Reason;
 use crate::shard::{Publishing, Write};
 use crate::state::Will;
-use geminga_broker_core::session::QueueRate;
+use geminga_broker_gateway::session::QueueRate;
 use geminga_common::clock::Mono;
 
 /// A delayed message must fit into a row.

@@ -2,11 +2,13 @@
 
 use super::context::Context;
 use crate::message::Message;
-use crate::names::{SYSTEM_PREFIX, matches};
+use crate::names::SYSTEM_PREFIX;
 use crate::packet::encode::PublishEncoder;
 use crate::reason::Reason;
 use crate::shard::{STATISTICS_INTERVAL, Shards, Statistics};
 use crate::state::envelope;
+use geminga_broker_auth::mqtt_filter::matches;
+use geminga_broker_catalog::acls::Operation;
 use std::convert::Infallible;
 use tokio::time::timeout;
 
@@ -61,7 +63,8 @@ async fn send_changes(cx: &Context, shards: &Shards) -> Result<(), Reason> {
             let rules = cx.access.rules();
             let all = messages(totals, cx.shard.deps.uptime_secs());
             let is_due = |it: &&Message| {
-                !known.contains(*it) && rules.as_ref().is_none_or(|rules| rules.may_read(&it.topic))
+                !known.contains(*it)
+                    && rules.as_ref().is_none_or(|rules| rules.allows(Operation::Read, &it.topic))
             };
             let mut encoder = PublishEncoder::new(&cx.connect).without_aliases();
             cx.output.push(|out| {

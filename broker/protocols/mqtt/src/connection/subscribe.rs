@@ -3,14 +3,15 @@
 use super::context::Context;
 use crate::events;
 use crate::log::{EVENTS_PROPERTY, LogError};
-use crate::names::{SYSTEM_PREFIX, has_wildcard, is_valid_filter, matches};
+use crate::names::{SYSTEM_PREFIX, has_wildcard, is_valid_filter};
 use crate::packet::{Filter, Version, encode, split_shared};
 use crate::reason::Reason;
 use crate::shard::ends;
 use crate::state::{ShardState, Subscription};
 use bytestring::ByteString;
+use geminga_broker_auth::mqtt_filter::matches;
 use geminga_broker_catalog::Policies;
-use geminga_common::metadata::cluster_level::Level;
+use geminga_broker_catalog::acls::Operation;
 use rmqtt_codec::v5::RetainHandling;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -44,8 +45,9 @@ async fn start_events(cx: &Context, filter: &str) -> Result<(), Reason> {
     let client_id = inner.split('/').nth(4).filter(|it| !has_wildcard(it)).unwrap_or(&cx.connect.client_id);
     let names = [events::CONNECTED, events::DISCONNECTED]
         .map(|it| events::name(&deps.core.config().cluster, client_id, it));
-    let is_wanted =
-        |name: &String| matches(inner, name) && cx.access.rules().is_none_or(|it| it.may_read(name));
+    let is_wanted = |name: &String| {
+        matches(inner, name) && cx.access.rules().is_none_or(|it| it.allows(Operation::Read, name))
+    };
     if names.iter().any(is_wanted) && cx.access.check_subscribe(filter).is_ok() {
         let change = |policies: &mut Policies| {
             policies.properties.entry(EVENTS_PROPERTY.to_owned()).or_insert_with(|| "true".to_owned());

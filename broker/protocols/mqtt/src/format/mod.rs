@@ -9,7 +9,7 @@ pub(crate) use entry::{EntryBuilder, Once, Summary, decode, decode_all, encode};
 
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_core::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
+use geminga_broker_rules::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
 
 /// Parses entries that MQTT clients have published.
 pub struct MqttFormat;

@@ -5,7 +5,7 @@ use crate::message::Message;
 use crate::names::{is_valid_name, is_valid_text};
 use bytes::Bytes;
 use bytestring::ByteString;
-use geminga_broker_core::format::Record;
+use geminga_broker_rules::format::Record;
 
 /// The topic name of records without a key. Filters that start with a wildcard do not match it.
 const NO_KEY: &[u8] = b"$no-key";

@@ -6,8 +6,8 @@ use crate::message::Message;
 use crate::names::{is_broker_only, is_valid_name, is_valid_text};
 use bytestring::ByteString;
 use futures::future::BoxFuture;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::bridge::{Bridged, Inlet, Queued};
+use geminga_broker_gateway::bridge::{Bridged, Inlet, Queued};
+use geminga_broker_rules::TopicError;
 use geminga_common::names::NamespaceName;
 
 /// `None` if its name is no topic name, so that no filter could match it.

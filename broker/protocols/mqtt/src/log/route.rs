@@ -3,8 +3,8 @@
 use super::layout::PartitionId;
 use super::owner::Partitions;
 use super::types::LogError;
-use geminga_broker_core::rpc::{Key, retry};
-use geminga_broker_core::{Core, Session};
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_rpc::{Key, retry};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 

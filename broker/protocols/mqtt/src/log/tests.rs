@@ -5,13 +5,14 @@ use crate::format::MqttFormat;
 use crate::message::Message;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_broker_core::format::EntryFormats;
-use geminga_broker_core::state_table::{Coordinator, Shard, StateTable};
-use geminga_broker_core::table::{ShardId, Table};
-use geminga_broker_core::testing::{TestCluster, TestCore, topic};
-use geminga_broker_core::topic::snapshot::Snapshot;
-use geminga_broker_core::topic::{AdminRequest, TopicHandle};
-use geminga_broker_core::{Config, Core, Plugins, TopicError};
+use geminga_broker_catalog::reserved::Table;
+use geminga_broker_gateway::state_table::{Coordinator, Shard, StateTable};
+use geminga_broker_gateway::table::ShardId;
+use geminga_broker_gateway::{AdminRequest, TopicHandle};
+use geminga_broker_node::Node;
+use geminga_broker_node::testing::{Plugins, Snapshot, TestCluster, TestNode, topic};
+use geminga_broker_rules::format::EntryFormats;
+use geminga_broker_rules::{Config, TopicError};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ impl Coordinator for Sessions {
 struct Fixture {
     shard: Arc<Shard>,
     _cluster: TestCluster,
-    broker: TestCore,
+    broker: TestNode,
     logs: Arc<MessageLogs>,
     log: Arc<Log>,
 }
@@ -39,7 +40,7 @@ impl Fixture {
         let cluster = TestCluster::new(1);
         let plugins = Plugins { formats: EntryFormats(vec![Arc::new(MqttFormat)]), ..Plugins::default() };
         let broker =
-            TestCore::new(Core::start(Config::default(), cluster.deps().await, plugins).await.unwrap());
+            TestNode::new(Node::start(Config::default(), cluster.deps().await, plugins).await.unwrap());
         broker.admin.namespaces().create_partitioned(&topic("mqtt"), 1, [].into()).await.unwrap();
         let logs = MessageLogs::start(&broker.core);
         let log = logs.open(&NamespaceName::public_default()).await.unwrap();

@@ -5,7 +5,7 @@ use bytestring::ByteString;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_catalog::NamespaceError;
-use geminga_broker_core::TopicError;
+use geminga_broker_rules::TopicError;
 use serde::{Deserialize, Serialize};
 use std::pin::Pin;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::layout::PartitionId;
 use super::types::{Answer, Hold, Stored};
 use crate::format::decode_all;
 use bytes::Bytes;
-use geminga_broker_core::rpc::{Kind, Message, Opening, Prost, WithBody};
+use geminga_broker_rpc::{Kind, Message, Opening, Prost, WithBody};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -28,12 +28,8 @@ const ALIASED_BYTES_MAX: usize = 256;
 /// The most that an alias adds to a packet: the property, and a byte in each of two lengths.
 const ALIAS_BYTES: usize = 5;
 
-fn put_integer(out: &mut Vec<u8>, mut value: usize) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
+fn put_integer(out: &mut Vec<u8>, value: usize) {
+    prost::encoding::encode_varint(value as u64, out);
 }
 
 /// The size of a field together with the Variable Byte Integer that precedes it.

@@ -1,13 +1,12 @@
 //! Checks a client's permissions: by the ACLs for topic filters if its role has any, and otherwise on the topic that
 //! stores its namespace's messages.
 
-use crate::filter_rules::FilterRules;
 use crate::log::topic_of;
 use crate::packet::split_shared;
 use crate::reason::Reason;
-use geminga_broker_auth::{Permission, Principal, Resource, TopicOperation, user_of_role};
+use geminga_broker_auth::{Permission, Principal, Resource, Rules, TopicOperation, user_of_role};
 use geminga_broker_catalog::acls::{Operation, ResourceType};
-use geminga_broker_core::Session;
+use geminga_broker_gateway::Session;
 use geminga_common::names::{NamespaceName, SubscriptionName};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,20 +15,20 @@ pub(crate) struct Access {
     pub(crate) identity: Session,
     pub(crate) namespace: NamespaceName,
     topic: Resource,
-    rules: Mutex<Option<Arc<FilterRules>>>,
+    rules: Mutex<Option<Arc<Rules>>>,
 }
 
 /// What a client may publish at one moment.
 pub(crate) enum Publishing {
     Granted(Result<(), Reason>),
-    Limited(Arc<FilterRules>),
+    Limited(Arc<Rules>),
 }
 
 impl Publishing {
     pub(crate) fn check(&self, name: &str) -> Result<(), Reason> {
         match self {
             Self::Granted(verdict) => *verdict,
-            Self::Limited(rules) => Reason::NotAuthorized.unless(rules.may_write(name)),
+            Self::Limited(rules) => Reason::NotAuthorized.unless(rules.allows(Operation::Write, name)),
         }
     }
 }
@@ -70,7 +69,7 @@ impl Access {
         let acls = self.identity.rules(&self.namespace, ResourceType::MqttTopic);
 
         let is_undenied = |operation| self.identity.allows(Permission::Undenied(operation), &self.topic);
-        let rules = acls.as_ref().map(|it| FilterRules::new(it, client_id, self.user(), is_undenied));
+        let rules = acls.as_ref().map(|it| Rules::of_filters(it, client_id, self.user(), is_undenied));
         *self.rules.lock() = rules.map(Arc::new);
         match acls {
             Some(acls) => Reason::NotAuthorized
@@ -80,7 +79,7 @@ impl Access {
     }
 
     /// `None` if the client has only grants.
-    pub(crate) fn rules(&self) -> Option<Arc<FilterRules>> {
+    pub(crate) fn rules(&self) -> Option<Arc<Rules>> {
         self.rules.lock().clone()
     }
 

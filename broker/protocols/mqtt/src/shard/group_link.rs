@@ -8,7 +8,7 @@ use crate::log::Log;
 use crate::packet::split_shared;
 use crate::reason::Reason;
 use crate::state::{Member, Position, Signal};
-use geminga_broker_core::rpc::{Kind, Message, Opening, Sender, Stream, WithBody};
+use geminga_broker_rpc::{Kind, Message, Opening, Sender, Stream, WithBody};
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;

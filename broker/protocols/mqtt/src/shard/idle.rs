@@ -2,8 +2,7 @@
 
 use super::coordinator::Coordinator;
 use super::parking;
-use geminga_broker_core::state_table::Idle;
-use geminga_common::metadata::cluster_level::Level;
+use geminga_broker_gateway::state_table::Idle;
 use std::sync::atomic::Ordering::SeqCst;
 
 /// Parking has finished when the state was not used for this many of its intervals.

@@ -4,7 +4,6 @@ use super::coordinator::Coordinator;
 use crate::log::{Log, LogError};
 use crate::state::offline::{self, Dropped, HoldLimits};
 use futures::future::try_join_all;
-use geminga_common::metadata::cluster_level::Level;
 use std::convert::Infallible;
 use std::num::ParseIntError;
 use std::time::Duration;

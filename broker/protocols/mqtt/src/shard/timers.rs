@@ -9,7 +9,7 @@ use crate::reason::Reason;
 use crate::state::{ShardState, Will};
 use futures::StreamExt as _;
 use geminga_broker_auth::is_deleted_user;
-use geminga_broker_core::session::Caller;
+use geminga_broker_rpc::Caller;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -90,7 +90,7 @@ async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
         // The grants of a deleted user stay.
         Reason::NotAuthorized
             .unless(!caller.role.as_deref().is_some_and(|role| is_deleted_user(deps.core.catalog(), role)))?;
-        let session = geminga_broker_core::Session::of_caller(&deps.core, caller).await?;
+        let session = geminga_broker_gateway::Session::of_caller(&deps.core, caller).await?;
         Access::new(session, namespace.clone(), &will.client_id)?.publishing().check(&message.topic)?;
         message.client_id = will.client_id.as_str().into();
     }

@@ -10,8 +10,8 @@ use super::rows::{self, ProgressRow, SessionRow, Will, decode, index_of};
 use super::shard::ShardState;
 use crate::log::{Floor, Stored};
 use crate::reason::Reason;
-use geminga_broker_core::inventory::Page;
-use geminga_broker_core::table::Rows;
+use geminga_broker_gateway::inventory::Page;
+use geminga_broker_gateway::table::Rows;
 use roaring::RoaringTreemap;
 use std::sync::Arc;
 

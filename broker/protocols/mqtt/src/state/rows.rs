@@ -18,7 +18,7 @@
 //! A row with a small letter sorts after the row of its session or group, and is deleted after it.
 
 use bytes::Bytes;
-use geminga_broker_core::table::RowChange;
+use geminga_broker_gateway::table::RowChange;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

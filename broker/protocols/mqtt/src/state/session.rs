@@ -6,12 +6,13 @@ use super::outbound::{Outbound, Source};
 use super::retained::Scans;
 use super::rows::{self, Changes, Flight, FlowsRow, Scan, SessionRow};
 use super::subscriptions::{Subscriptions, envelope};
-use crate::filter_rules::FilterRules;
 use crate::log::Stored;
 use crate::message::Message;
 use crate::packet::Ack;
 use crate::packet::encode::Envelope;
 use crate::reason::Reason;
+use geminga_broker_auth::Rules;
+use geminga_broker_catalog::acls::Operation;
 use geminga_broker_catalog::inventory::MqttSession;
 use std::sync::Arc;
 use tokio::sync::{Notify, SetOnce};
@@ -71,9 +72,10 @@ pub(crate) struct Session {
 
 impl Session {
     /// Returns the messages that can be sent now, and puts them in flight. It skips those that `rules` do not allow.
-    pub(crate) fn take(&mut self, now_ms: u64, rules: Option<&FilterRules>) -> (Vec<Delivery>, Need) {
-        let is_wanted =
-            |it: &Message| !it.is_expired(now_ms) && rules.is_none_or(|rules| rules.may_read(&it.topic));
+    pub(crate) fn take(&mut self, now_ms: u64, rules: Option<&Rules>) -> (Vec<Delivery>, Need) {
+        let is_wanted = |it: &Message| {
+            !it.is_expired(now_ms) && rules.is_none_or(|rules| rules.allows(Operation::Read, &it.topic))
+        };
         let mut deliveries = Vec::new();
         let mut bytes = 0;
         while bytes < TAKE_BYTES {

@@ -9,7 +9,7 @@ use crate::log::Stored;
 use crate::packet::split_shared;
 use crate::reason::Reason;
 use geminga_broker_catalog::inventory::MqttSession;
-use geminga_broker_core::inventory::Page;
+use geminga_broker_gateway::inventory::Page;
 use roaring::RoaringTreemap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

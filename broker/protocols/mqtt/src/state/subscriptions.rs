@@ -3,10 +3,10 @@
 use super::rows::{Changes, SUBSCRIPTION, Subscription, index_of};
 use crate::log::Stored;
 use crate::message::Message;
-use crate::names::matches;
 use crate::packet::encode::Envelope;
 use crate::packet::split_shared;
 use crate::reason::Reason;
+use geminga_broker_auth::mqtt_filter::matches;
 use std::sync::Arc;
 
 /// The most weight in a session. It bounds the session's nodes in the trie.

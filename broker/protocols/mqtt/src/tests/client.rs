@@ -1,11 +1,11 @@
-//! A server with the roles of [`secure_core`], and a scripted client of version 5.
+//! A server with the roles of [`secure_node`], and a scripted client of version 5.
 
 use crate::{MqttFormat, MqttServer};
 use bytes::BytesMut;
-use geminga_broker_core::format::EntryFormats;
-use geminga_broker_core::testing::TestCluster;
-use geminga_broker_core::testing::auth::secure_core;
-use geminga_broker_core::{Core, Plugins};
+use geminga_broker_gateway::Core;
+use geminga_broker_node::testing::auth::secure_node;
+use geminga_broker_node::testing::{Plugins, TestCluster};
+use geminga_broker_rules::format::EntryFormats;
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
@@ -53,7 +53,8 @@ impl Broker {
     pub(super) async fn start() -> Self {
         let plugins = Plugins { formats: EntryFormats(vec![Arc::new(MqttFormat)]), ..Plugins::default() };
         let cluster = TestCluster::new(3);
-        let core = secure_core(&cluster, plugins).await;
+        let node = secure_node(&cluster, plugins).await;
+        let core = node.core().clone();
         Self { server: MqttServer::start(&core), core, _cluster: cluster }
     }
 

@@ -3,7 +3,7 @@
 use super::client::{Broker, encoded, login, message};
 use futures::{SinkExt as _, StreamExt as _};
 use geminga_broker_auth::{Credentials, Permission, Resource};
-use geminga_broker_core::session::LoginRequest;
+use geminga_broker_gateway::session::LoginRequest;
 use geminga_common::names::NamespaceName;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::{Connect, Packet, PublishProperties};

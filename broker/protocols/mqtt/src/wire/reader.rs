@@ -5,7 +5,7 @@ use super::writer::Output;
 use crate::packet::packet_size;
 use crate::reason::Reason;
 use bytes::BytesMut;
-use geminga_broker_core::rpc::PeerStream;
+use geminga_broker_rpc::PeerStream;
 use geminga_common::budget::{Budget, Permit};
 use std::future::poll_fn;
 use std::mem::MaybeUninit;

@@ -4,7 +4,7 @@ use super::reader::Reader;
 use super::websocket;
 use super::writer::{Output, Writer};
 use crate::reason::Reason;
-use geminga_broker_core::rpc::PeerStream;
+use geminga_broker_rpc::PeerStream;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::websocket;
 use bytes::Bytes;
-use geminga_broker_core::rpc::PeerStream;
+use geminga_broker_rpc::PeerStream;
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use super::call::{Call, Reply};
 use crate::error::HttpError;
 use crate::names::Name;
-use geminga_broker_core::topic_changes::TopicChanges;
-use geminga_broker_lease::Start;
+use geminga_broker_gateway::Start;
+use geminga_broker_gateway::topic_changes::TopicChanges;
 use hyper::StatusCode;
 
 #[derive(Clone, Copy)]
@@ -67,7 +67,7 @@ async fn change_topic(
     action: Action,
     deleter: &dyn TopicChanges,
 ) -> Result<(), HttpError> {
-    let topic = call.cx.topic(call.session, name).await?;
+    let topic = call.cx.topic(call.session, name);
     match action {
         Action::Create => topic.create().await?,
         Action::Empty => topic.empty(None).await?,
@@ -87,7 +87,7 @@ async fn change_channel(
     channel: &Name,
     action: Action,
 ) -> Result<(), HttpError> {
-    let topic = call.cx.topic(call.session, topic).await?;
+    let topic = call.cx.topic(call.session, topic);
     let subscription = channel.subscription();
     match action {
         Action::Create if channel.is_ephemeral() => {

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::error::HttpError;
 use crate::names::Name;
-use geminga_broker_core::Session;
+use geminga_broker_gateway::Session;
 use std::borrow::Cow;
 
 pub(super) enum Reply {
@@ -58,7 +58,7 @@ impl<'a> Call<'a> {
 
     /// The topics of the namespace that have NSQ names.
     pub(super) async fn all_topics(self) -> Result<Vec<Name>, HttpError> {
-        let topics = self.cx.shared.leases.topics(self.session, self.cx.namespace).await?;
+        let topics = self.session.base_topics(self.cx.namespace).await?;
         Ok(topics.iter().filter_map(Name::of_topic).collect())
     }
 }

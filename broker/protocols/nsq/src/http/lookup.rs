@@ -4,13 +4,13 @@ use super::call::{Call, Reply, topic_in};
 use crate::context::Context;
 use crate::error::HttpError;
 use crate::names::Name;
-use geminga_broker_lease::{LeaseError, Topic};
+use geminga_broker_gateway::{GatewayError, Topic};
 use serde_json::json;
 
 /// Names the owners of a topic's partitions. Any broker would do, but an owner saves a hop.
 pub(super) async fn lookup(call: Call<'_>) -> Result<Reply, HttpError> {
     let name = call.topic()?;
-    let topic = call.cx.topic(call.session, &name).await?;
+    let topic = call.cx.topic(call.session, &name);
     let base = name.topic(call.cx.namespace);
     let partitions = topic.partitions(false).await?;
     let mut owners = Vec::new();
@@ -39,7 +39,7 @@ pub(super) async fn topics(call: Call<'_>) -> Result<Reply, HttpError> {
 }
 
 pub(super) async fn channels(call: Call<'_>) -> Result<Reply, HttpError> {
-    let channels = channels_of(&call.cx.topic(call.session, &call.topic()?).await?).await?;
+    let channels = channels_of(&call.cx.topic(call.session, &call.topic()?)).await?;
     Ok(Reply::Json(json!({"channels": channels})))
 }
 
@@ -57,9 +57,9 @@ pub(super) async fn nodes(call: Call<'_>) -> Result<Reply, HttpError> {
     Ok(Reply::Json(json!({"producers": producers})))
 }
 
-async fn channels_of(topic: &Topic) -> Result<Vec<Name>, LeaseError> {
+async fn channels_of(topic: &Topic) -> Result<Vec<Name>, GatewayError> {
     match topic.stats().await {
-        Err(LeaseError::TopicNotFound(_)) => Ok(Vec::new()),
+        Err(GatewayError::TopicNotFound(_)) => Ok(Vec::new()),
         stats => Ok(stats?.subscriptions.keys().filter_map(|name| Name::parse(name.as_bytes())).collect()),
     }
 }

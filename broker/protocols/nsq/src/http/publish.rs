@@ -7,8 +7,8 @@ use crate::names::Name;
 use crate::publishers::Publishers;
 use crate::wire::{BatchDecoder, DELAY_MAX};
 use bytes::{Bytes, BytesMut};
-use geminga_broker_core::topic::Client;
-use geminga_broker_lease::BATCH_MAX;
+use geminga_broker_gateway::BATCH_MAX;
+use geminga_broker_rules::Client;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::{Body as _, Incoming};
@@ -24,7 +24,7 @@ pub(super) struct Producer<'a> {
 
 impl<'a> Producer<'a> {
     pub(super) fn new(cx: Context<'a>) -> Self {
-        Self { client: cx.shared.leases.client(cx.address, "nsq-http"), publishers: Publishers::new(cx) }
+        Self { client: cx.shared.core.client(cx.address, "nsq-http"), publishers: Publishers::new(cx) }
     }
 
     pub(super) async fn publish_one(&mut self, call: Call<'_>, body: Incoming) -> Result<Reply, HttpError> {

@@ -7,7 +7,7 @@ use crate::names::Name;
 use crate::nodes::Node;
 use crate::wire::VERSION;
 use futures::future::try_join_all;
-use geminga_broker_lease::{LeaseError, SubscriptionStats, TopicStats};
+use geminga_broker_gateway::{GatewayError, SubscriptionStats, TopicStats};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
@@ -54,9 +54,9 @@ pub(super) async fn stats(call: Call<'_>) -> Result<Reply, HttpError> {
 }
 
 /// `None` if the topic, or the channel that the request names, does not exist.
-async fn collect(call: Call<'_>, name: &Name) -> Result<Option<TopicStats>, LeaseError> {
-    let mut stats = match call.cx.topic(call.session, name).await?.stats().await {
-        Err(LeaseError::TopicNotFound(_)) => return Ok(None),
+async fn collect(call: Call<'_>, name: &Name) -> Result<Option<TopicStats>, GatewayError> {
+    let mut stats = match call.cx.topic(call.session, name).stats().await {
+        Err(GatewayError::TopicNotFound(_)) => return Ok(None),
         stats => stats?,
     };
     let wanted = call.parameter("channel").unwrap_or_default();

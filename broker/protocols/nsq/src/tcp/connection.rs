@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::error::{Closed, Code, ProtocolError};
 use crate::publishers::Publishers;
 use crate::wire::{Command, Decoder, Frames, Publish};
-use geminga_broker_core::coalescing;
+use geminga_broker_gateway::coalescing;
 use geminga_common::tls::Acceptor;
 use std::io;
 use std::ops::ControlFlow;

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::{Code, ProtocolError};
 use crate::names::Name;
 use crate::wire::{Frames, MESSAGE_TIMEOUT_MAX, MessageId, Verdict};
-use geminga_broker_lease::{Delivery, Event, LeaseError, Receipt, Receiver, Start, SubscribeOptions};
+use geminga_broker_gateway::{Delivery, Event, GatewayError, Receipt, Receiver, Start, SubscribeOptions};
 use geminga_common::clock::Mono;
 use geminga_common::rng::Rng;
 use rustc_hash::FxHashMap;
@@ -25,7 +25,7 @@ pub(super) struct Consumer<'a> {
     is_closing: bool,
 }
 
-fn failed(cause: LeaseError) -> ProtocolError {
+fn failed(cause: GatewayError) -> ProtocolError {
     Code::SUB_FAILED.because(cause)
 }
 
@@ -45,7 +45,7 @@ impl<'a> Consumer<'a> {
             SubscribeOptions { name: channel.subscription(), durable, fifo: false, start: Start::Unclaimed };
         let (session, client) = handshake.identity().await?;
         let is_ephemeral = topic.is_ephemeral();
-        let topic = cx.topic(session, topic).await.map_err(failed)?;
+        let topic = cx.topic(session, topic);
         let receiver = topic.receiver(client, options, timeout).await.map_err(failed)?;
         if is_ephemeral {
             topic.make_ephemeral().await.map_err(failed)?;

@@ -5,9 +5,9 @@ use crate::error::{Code, ProtocolError};
 use crate::secret::{NO_SECRET, credentials};
 use crate::wire::{Command, Frames, Settings};
 use geminga_broker_auth::{AuthError, Principal};
-use geminga_broker_core::Session;
-use geminga_broker_core::session::WatchedLogin;
-use geminga_broker_core::topic::Client;
+use geminga_broker_gateway::Session;
+use geminga_broker_gateway::session::WatchedLogin;
+use geminga_broker_rules::Client;
 use geminga_common::tls::PeerCertificate;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -83,7 +83,7 @@ impl<'a> Handshake<'a> {
     async fn log_in(&mut self, secret: &[u8]) -> Result<(&Session, &Arc<dyn Client>), AuthError> {
         let credentials = credentials(secret, self.certificate.as_ref());
         let login = WatchedLogin::new(self.cx.core(), credentials, self.cx.address).await?;
-        let client = self.cx.shared.leases.client(self.cx.address, &self.settings.user_agent);
+        let client = self.cx.shared.core.client(self.cx.address, &self.settings.user_agent);
         self.cx.permit.set_active();
         self.cx.permit.connection().set_name(&self.settings.client_id);
         self.cx.identify(login.session(), &self.settings.user_agent);

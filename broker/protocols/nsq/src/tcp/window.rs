@@ -73,7 +73,7 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use geminga_broker_lease::{LeaseError, Published};
+    use geminga_broker_gateway::{GatewayError, Published};
     use std::future::{pending, ready};
 
     fn stored() -> Stored {
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn no_answer_overtakes_a_slow_or_failed_publish() {
-        let failed = ready(Err(LeaseError::Quota(String::new()))).boxed();
+        let failed = ready(Err(GatewayError::Quota(String::new()))).boxed();
         for (second, outcome) in [(pending().boxed(), Ok(())), (failed, Err(Code::PUB_FAILED.with("")))] {
             let mut window = Window::default();
             let mut out = Frames::default();

@@ -2,7 +2,7 @@
 
 use crate::error::{Code, ProtocolError};
 use bytes::{Buf as _, Bytes, BytesMut};
-use geminga_broker_lease::BATCH_MAX;
+use geminga_broker_gateway::BATCH_MAX;
 
 /// The length of a size or count.
 pub(super) const SIZE_BYTES: usize = 4;

@@ -2,7 +2,8 @@
 //! connection, so they can be replaced.
 
 use geminga_broker_catalog::clusters::{Login, TlsFiles};
-use geminga_broker_core::replication::{Stall, StallCause::Misconfigured};
+use geminga_broker_rules::replication::Stall;
+use geminga_broker_rules::replication::StallCause::Misconfigured;
 use geminga_common::tls::{Connector, system_ca_file};
 use geminga_common::watched_files::File;
 use geminga_proto::pulsar::AuthData;

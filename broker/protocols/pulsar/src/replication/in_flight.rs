@@ -2,8 +2,8 @@
 //!
 //! Pulsar confirms a duplicate at once, so a receipt can overtake those of earlier sends.
 
-use geminga_broker_core::topic::SequenceIds;
-use geminga_broker_core::topic::replicator::Progress;
+use geminga_broker_topic::SequenceIds;
+use geminga_broker_topic::replicator::Progress;
 use std::collections::VecDeque;
 
 struct Sent {

@@ -3,8 +3,8 @@
 use super::markers;
 use crate::context::Context;
 use geminga_broker_catalog::clusters::source_cluster;
-use geminga_broker_core::session::Producer;
-use geminga_broker_core::topic::{NewEntry, Rejection, SequenceIds};
+use geminga_broker_gateway::session::Producer;
+use geminga_broker_topic::{NewEntry, Rejection, SequenceIds};
 use geminga_common::ids::ProducerId;
 use geminga_proto::encode;
 use geminga_proto::metadata_view::MetadataView;

@@ -1,6 +1,6 @@
 //! The wire form of markers: messages with a `marker_type` and a protobuf payload.
 
-use geminga_broker_core::replication::{Marker, SourcePosition};
+use geminga_broker_rules::replication::{Marker, SourcePosition};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::SubscriptionName;
 use prost::Message;

@@ -3,8 +3,8 @@
 
 use super::connection::{Connection, expected, refusal};
 use geminga_broker_catalog::clusters::{Endpoint, addresses};
-use geminga_broker_core::replication::{Stall, StallCause};
-use geminga_broker_core::topic::replicator::FeedBudget;
+use geminga_broker_rules::replication::{Stall, StallCause};
+use geminga_broker_topic::replicator::FeedBudget;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::TopicName;
 use geminga_common::tasks::TaskGroup;
@@ -13,7 +13,8 @@ use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::command_lookup_topic_response::LookupType;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;

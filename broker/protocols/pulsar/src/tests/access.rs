@@ -1,7 +1,7 @@
 //! Tries every command as every kind of caller, on its own and on another tenant.
 
 use super::*;
-use geminga_broker_core::testing::auth::{CALLERS, Caller, Level, secure_core};
+use geminga_broker_node::testing::auth::{CALLERS, Caller, Level, secure_node};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{self as wire, ServerError};
 
@@ -107,7 +107,7 @@ fn error_of(c: &BaseCommand) -> Option<ServerError> {
 
 async fn secure_server() -> SocketAddr {
     let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
-    listen(&TestCore::new(secure_core(&TestCluster::new(1), plugins).await))
+    listen(&TestNode::new(secure_node(&TestCluster::new(1), plugins).await))
 }
 
 pub(super) async fn open(address: SocketAddr, connect: wire::CommandConnect) -> (TestClient, BaseCommand) {

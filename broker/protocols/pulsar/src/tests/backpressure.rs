@@ -7,11 +7,11 @@ use crate::peer::Peer;
 use crate::write_scheduler::FULL_BYTES;
 use bytes::Bytes;
 use geminga_broker_catalog::Retention;
-use geminga_broker_core::Config;
-use geminga_broker_core::session::Consumer;
-use geminga_broker_core::testing::{TestCluster, TestCore, topic};
-use geminga_broker_core::topic::snapshot::ReadState;
-use geminga_broker_core::topic::{AdminRequest, SeekTarget, TopicHandle};
+use geminga_broker_gateway::session::Consumer;
+use geminga_broker_node::testing::{TestCluster, TestNode, topic};
+use geminga_broker_rules::Config;
+use geminga_broker_topic::snapshot::ReadState;
+use geminga_broker_topic::{AdminRequest, SeekTarget, TopicHandle};
 use geminga_common::config::ByteSize;
 use geminga_proto::pulsar::CommandSubscribe;
 use geminga_proto::pulsar::command_subscribe::SubType;
@@ -20,14 +20,14 @@ use std::sync::Arc;
 const MIB: usize = 1 << 20;
 
 /// Stores entries of one size in a topic.
-async fn publish(server: &TestCore, name: &str, count: u8, size: usize) -> TopicHandle {
+async fn publish(server: &TestNode, name: &str, count: u8, size: usize) -> TopicHandle {
     server.publish(&topic(name), (0..count).map(|n| Bytes::from(vec![n; size])).collect()).await;
     server.admin.topic(&topic(name)).await.unwrap()
 }
 
 /// A consumer with a non-durable subscription of its own, from the first message on.
 async fn subscribe(
-    server: &TestCore,
+    server: &TestNode,
     topic: &TopicHandle,
     peer: &Arc<Peer>,
     id: u64,
@@ -102,7 +102,7 @@ async fn many_consumers_share_the_space_of_one_connection() {
 }
 
 /// A topic whose first messages are no longer in the cache.
-async fn cold_topic(cluster: &TestCluster) -> (TestCore, TopicHandle) {
+async fn cold_topic(cluster: &TestCluster) -> (TestNode, TopicHandle) {
     let server = start(cluster, Config { cache: ByteSize(4 * MIB as u64), ..Config::default() }).await;
     let topic = publish(&server, "t", 16, MIB).await;
     (server, topic)

@@ -5,10 +5,10 @@ use crate::peer::{Peer, ProducerSlot};
 use crate::producer_sink::PulsarProducerSink;
 use bytes::BytesMut;
 use geminga_broker_catalog::{BacklogQuota, BacklogQuotaType, PublishRate, QuotaPolicy};
-use geminga_broker_core::session::Producer;
-use geminga_broker_core::testing::{TestCluster, TestCore, topic};
-use geminga_broker_core::topic::{AccessMode, AdminRequest, ProducerSpec};
-use geminga_broker_core::{Config, Reply, TopicError};
+use geminga_broker_gateway::session::Producer;
+use geminga_broker_node::testing::{TestCluster, TestNode, topic};
+use geminga_broker_rules::{Config, Reply, TopicError};
+use geminga_broker_topic::{AccessMode, AdminRequest, ProducerSpec};
 use geminga_common::ids::{ProducerId, RequestId};
 use geminga_proto::encode::encode_with_payload;
 use geminga_proto::pulsar::base_command::Type;
@@ -131,7 +131,7 @@ async fn a_go_consumer_that_missed_its_close_command_gets_it_again() {
 
 /// Adds a producer as the handler of PRODUCER does, but stops before the client is answered.
 async fn add_unanswered(
-    server: &TestCore,
+    server: &TestNode,
     peer: &Arc<Peer>,
     request: u64,
     mode: AccessMode,

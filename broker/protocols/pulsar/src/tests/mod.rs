@@ -11,9 +11,11 @@ use crate::PulsarFormat;
 use crate::peer::Peer;
 use crate::writer::drain;
 use bytes::BytesMut;
-use geminga_broker_core::format::EntryFormats;
-use geminga_broker_core::testing::{TestCluster, TestCore};
-use geminga_broker_core::{Config, Core, Plugins};
+use geminga_broker_node::Node;
+use geminga_broker_node::testing::{TestCluster, TestNode};
+use geminga_broker_rules::Config;
+use geminga_broker_rules::format::EntryFormats;
+use geminga_broker_topic::loading::Plugins;
 use geminga_common::connections::ConnectionLimiter;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tls::WriteHalf;
@@ -29,16 +31,16 @@ use tokio::task::JoinHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn start(cluster: &TestCluster, config: Config) -> TestCore {
+async fn start(cluster: &TestCluster, config: Config) -> TestNode {
     let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
-    TestCore::new(Core::start(config, cluster.deps().await, plugins).await.unwrap())
+    TestNode::new(Node::start(config, cluster.deps().await, plugins).await.unwrap())
 }
 
-async fn start_default() -> TestCore {
+async fn start_default() -> TestNode {
     start(&TestCluster::new(1), Config::default()).await
 }
 
-fn listen(server: &TestCore) -> SocketAddr {
+fn listen(server: &TestNode) -> SocketAddr {
     // Connections inherit this small buffer, so the kernel holds little of a flood.
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(64 << 10).unwrap();

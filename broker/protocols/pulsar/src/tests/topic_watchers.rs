@@ -3,12 +3,12 @@
 use super::*;
 use crate::topic_watchers::{PATTERN_MAX, WATCHERS_MAX};
 use geminga_broker_catalog::topics_hash;
-use geminga_broker_core::testing::topic;
-use geminga_broker_core::topic::AdminRequest;
+use geminga_broker_node::testing::topic;
+use geminga_broker_topic::AdminRequest;
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::{self as wire, ServerError};
 
-async fn connect(server: &TestCore) -> TestClient {
+async fn connect(server: &TestNode) -> TestClient {
     let (client, answer) = super::access::open(listen(server), Default::default()).await;
     assert!(answer.connected.unwrap().feature_flags.unwrap().supports_topic_watchers());
     client

@@ -13,7 +13,7 @@ use crate::wire::{self, Code, Status};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_auth::Resource;
-use geminga_broker_lease::Message;
+use geminga_broker_gateway::Message;
 use geminga_common::names::NamespaceName;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;

@@ -16,8 +16,8 @@ use crate::wire::{
 use crate::{filter, message, names};
 use bytes::Bytes;
 use futures::future::join_all;
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_lease::{Delivery, Poll, Receipt};
+use geminga_broker_gateway::{Delivery, Poll, Receipt};
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::checksum::crc32c;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -230,7 +230,7 @@ pub(super) async fn forward(client: &Client, request: Bytes) -> Result<(), Statu
     match group.subscription.fetch(receipt).await {
         Ok(delivery) => dead_letter(client, &topic, &group, delivery).await?,
         // It is already acknowledged. Clients repeat this call after any error, and would never continue.
-        Err(geminga_broker_lease::LeaseError::NotLeased) => {}
+        Err(geminga_broker_gateway::GatewayError::NotLeased) => {}
         Err(error) => return Err(topic.failed(error)),
     }
     client.renewals.remove(&group, receipt);

@@ -15,10 +15,9 @@ use crate::wire::{
 };
 use bytes::Bytes;
 use geminga_broker_auth::Resource;
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_lease as lease;
+use geminga_broker_gateway as lease;
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::checksum::crc32c;
-use geminga_common::metadata::cluster_level::Level;
 
 pub(super) async fn send(client: &Client, check_back: &CheckBack, request: Bytes) -> Result<Output, Status> {
     let (kind, mut messages) =

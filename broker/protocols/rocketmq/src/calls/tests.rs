@@ -10,10 +10,10 @@ use crate::wire::TransactionResolution::{Commit, Rollback};
 use crate::wire::*;
 use bytes::Buf as _;
 use futures::FutureExt as _;
-use geminga_broker_core::simulated_cluster::{Broker, Cluster, elapse};
-use geminga_broker_core::testing::topic;
-use geminga_broker_lease::testing::MetadataOnly;
-use geminga_broker_lease::{Leases, PublishOptions};
+use geminga_broker_gateway::PublishOptions;
+use geminga_broker_gateway::testing::MetadataOnly;
+use geminga_broker_node::simulated_cluster::{Broker, Cluster, elapse};
+use geminga_broker_node::testing::topic;
 use geminga_common::budget::Budget;
 use geminga_common::names::NamespaceName;
 use prost::Message as _;
@@ -55,10 +55,9 @@ async fn start() -> (Cluster, Node, Node) {
 impl Node {
     async fn start(cluster: &mut Cluster) -> Self {
         let broker = Box::pin(cluster.add_broker()).await;
-        let leases = Leases::start(&broker.server.core);
-        let server = RocketMqServer::start(&broker.server.core, &leases);
+        let server = RocketMqServer::start(&broker.server.core);
         let session = broker.server.session.clone();
-        let connection = leases.client("test", "test");
+        let connection = broker.server.core.client("test", "test");
         let client = Client::new(
             server.deps.clone(),
             session,

@@ -9,9 +9,8 @@ use crate::wire::{
 };
 use bytes::Bytes;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_lease::{self as lease, LeaseError, PublishOptions};
-use geminga_common::metadata::cluster_level::Level;
+use geminga_broker_gateway::{self as lease, GatewayError, PublishOptions};
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::rng::Rng;
 use md5::{Digest as _, Md5};
 
@@ -132,9 +131,9 @@ pub(crate) async fn commit(
         match publisher.publish(&messages, options).await {
             Ok(_) => break,
             // Another request has finished this commit, and later commits have reused the producer.
-            Err(LeaseError::OutOfOrder(expected)) if expected > number => break,
+            Err(GatewayError::OutOfOrder(expected)) if expected > number => break,
             // The topic was deleted and created again since the producer's last commit.
-            Err(LeaseError::OutOfOrder(_)) if number > 0 => sequence = Sequence::first(partition, id),
+            Err(GatewayError::OutOfOrder(_)) if number > 0 => sequence = Sequence::first(partition, id),
             Err(error) => return Err(topic.failed(error)),
         }
     }

@@ -4,7 +4,7 @@
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_lease::{LeaseError, Message, PublishOptions, Published, Publisher};
+use geminga_broker_gateway::{GatewayError, Message, PublishOptions, Published, Publisher};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::SetOnce;
@@ -12,7 +12,7 @@ use tokio::sync::SetOnce;
 enum State {
     /// The messages and their size.
     Open(Vec<Message>, usize),
-    Sent(BoxFuture<'static, Result<Published, LeaseError>>),
+    Sent(BoxFuture<'static, Result<Published, GatewayError>>),
     Awaited,
 }
 
@@ -20,7 +20,7 @@ struct Burst {
     queue: u32,
     state: Mutex<State>,
     /// The index of the first message.
-    stored: SetOnce<Result<u64, LeaseError>>,
+    stored: SetOnce<Result<u64, GatewayError>>,
 }
 
 impl Burst {
@@ -57,7 +57,7 @@ impl Bursts {
         queue: u32,
         mut messages: Vec<Message>,
         bytes_max: usize,
-    ) -> Result<u64, LeaseError> {
+    ) -> Result<u64, GatewayError> {
         let size = messages.iter().map(Message::size).sum();
         let earlier = self.0.lock().iter().find(|it| it.queue == queue).cloned();
         if let Some(burst) = earlier {

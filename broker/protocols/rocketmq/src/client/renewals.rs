@@ -2,7 +2,7 @@
 
 use super::topics::Group;
 use futures::future::join_all;
-use geminga_broker_lease::{LeaseError, Receipt, Subscription};
+use geminga_broker_gateway::{Consumer, GatewayError, Receipt};
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ const RELEASE_DELAY: Duration = Duration::from_secs(1);
 const HELD_MAX: usize = 16 << 10;
 
 struct Held {
-    subscription: Arc<Subscription>,
+    subscription: Arc<Consumer>,
     /// A checksum of the attempt id of the request that received the message.
     attempt: u32,
     renewals: u64,
@@ -61,7 +61,7 @@ impl Renewals {
                 // One unreachable partition must not delay the next renewal of the others.
                 let extended =
                     tokio::time::timeout(RENEW_INTERVAL, subscription.extend(key.1, RENEWED_LEASE));
-                if !matches!(extended.await, Err(_) | Ok(Ok(()) | Err(LeaseError::Unavailable(_)))) {
+                if !matches!(extended.await, Err(_) | Ok(Ok(()) | Err(GatewayError::Unavailable(_)))) {
                     self.held.lock().remove(&key);
                 }
             });

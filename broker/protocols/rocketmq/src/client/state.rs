@@ -8,8 +8,7 @@ use crate::names;
 use crate::timers::Timers;
 use crate::wire::{Code, Resource, Status};
 use geminga_broker_auth::{Permission, Resource as Target, TopicOperation};
-use geminga_broker_core::{Core, Session, topic};
-use geminga_broker_lease::Leases;
+use geminga_broker_gateway::{Core, Session};
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::open_connection::OpenConnection;
@@ -25,7 +24,6 @@ const RENEWALS_PER_SWEEP: usize = 12;
 /// The parts of the broker that all clients use.
 pub(crate) struct Deps {
     pub(crate) core: Arc<Core>,
-    pub(crate) leases: Arc<Leases>,
     pub(crate) half_messages: Arc<HalfMessages>,
     pub(crate) timers: Arc<Timers>,
     pub(crate) metrics: Arc<Metrics>,
@@ -63,7 +61,7 @@ pub(crate) struct Client {
     pub(crate) produced: Mutex<HashMap<TopicName, Produced>>,
     /// The producer groups for which a Remoting client takes check-backs.
     pub(crate) producer_groups: Mutex<HashSet<String>>,
-    connection: Arc<dyn topic::Client>,
+    connection: Arc<dyn geminga_broker_rules::Client>,
     listed: Option<Arc<OpenConnection>>,
     pub(crate) default_namespace: NamespaceName,
     /// The flag says whether the topic was used since the last sweep.
@@ -74,7 +72,7 @@ impl Client {
     pub(crate) fn new(
         deps: Arc<Deps>,
         session: Session,
-        connection: Arc<dyn topic::Client>,
+        connection: Arc<dyn geminga_broker_rules::Client>,
         default_namespace: NamespaceName,
         kind: Kind,
     ) -> Self {
@@ -128,7 +126,7 @@ impl Client {
         {
             listed.add_namespace(name.namespace());
         }
-        let handle = self.deps.leases.topic(&self.session, &name);
+        let handle = self.session.topic(&name);
         let changes = self.deps.core.catalog().changes();
         let retaining = (self.kind == Kind::Remoting).then(|| self.session.clone());
         let topic = Arc::new(OpenTopic::new(

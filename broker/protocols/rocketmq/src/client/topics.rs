@@ -5,18 +5,18 @@ use crate::names;
 use crate::settings::{self, CONSUME, GroupSettings, TopicSettings};
 use crate::timers::TimerWriter;
 use crate::wire::{Code, Resource, Status};
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_core::topic::Client;
-use geminga_broker_core::{Core, Session};
-use geminga_broker_lease::{
-    LeaseError, Message, PublishOptions, Published, Publisher, Reader, Start, SubscribeOptions, Subscription,
-    Topic,
+use geminga_broker_gateway::{
+    Consumer, Core, GatewayError, Message, PublishOptions, Published, Publisher, Reader, Session, Start,
+    SubscribeOptions, Topic,
 };
+use geminga_broker_rules::Client;
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::checksum::crc32c;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::{Mutex, OnceCell, watch};
 use tokio::time::{Instant, timeout};
@@ -31,7 +31,7 @@ const READERS_MAX: usize = 256;
 /// A consumer group on one topic.
 pub(crate) struct Group {
     pub(crate) name: SubscriptionName,
-    pub(crate) subscription: Arc<Subscription>,
+    pub(crate) subscription: Arc<Consumer>,
     pub(crate) settings: GroupSettings,
     /// Identifies the topic and the group in receipt handles.
     pub(crate) scope: u32,
@@ -100,8 +100,8 @@ impl OpenTopic {
     }
 
     /// Converts the error of a publisher or subscription. After a final one, the next call opens the topic again.
-    pub(crate) fn failed(&self, error: LeaseError) -> Status {
-        use LeaseError::{Forbidden, Refused, SubscriptionNotFound, TopicNotFound};
+    pub(crate) fn failed(&self, error: GatewayError) -> Status {
+        use GatewayError::{Forbidden, Refused, SubscriptionNotFound, TopicNotFound};
         if matches!(error, Forbidden(_) | Refused(_) | SubscriptionNotFound(_) | TopicNotFound(_)) {
             self.is_stale.store(true, Relaxed);
         }
@@ -125,11 +125,11 @@ impl OpenTopic {
         }
     }
 
-    pub(crate) async fn publisher(&self) -> Result<&Publisher, LeaseError> {
+    pub(crate) async fn publisher(&self) -> Result<&Publisher, GatewayError> {
         self.publisher_for(Arrival::New).await
     }
 
-    pub(crate) async fn publisher_for(&self, arrival: Arrival) -> Result<&Publisher, LeaseError> {
+    pub(crate) async fn publisher_for(&self, arrival: Arrival) -> Result<&Publisher, GatewayError> {
         let open = || {
             // Broadcasting consumers create no subscription, so the messages could wait for the first one forever.
             let keeps_unclaimed = self.remoting.as_ref().is_none_or(|it| !it.keeps_entries(&self.name));
@@ -206,7 +206,7 @@ impl OpenTopic {
                     fifo: settings.is_fifo,
                     start: Start::Earliest,
                 };
-                Arc::new(self.handle.subscription(&self.connection, options).await?)
+                Arc::new(self.handle.consumer(&self.connection, options).await?)
             }
         };
         let scope = crc32c(format!("{} {name}", self.name).as_bytes());

@@ -2,9 +2,11 @@
 
 use super::locks::Queue;
 use bytes::Bytes;
-use geminga_broker_core::rpc::{self, Channel, Kind, Message, Opening, Requests, RouteError};
-use geminga_broker_core::table::{ShardId, Table};
-use geminga_broker_core::{Core, Session, TopicError};
+use geminga_broker_catalog::reserved::Table;
+use geminga_broker_gateway::table::ShardId;
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_rpc::{self as rpc, Channel, Kind, Message, Opening, Requests, RouteError};
+use geminga_broker_rules::TopicError;
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

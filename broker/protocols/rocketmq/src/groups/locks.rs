@@ -6,7 +6,7 @@
 //! | Value | the version 1, and the holder's client id |
 
 use bytes::Bytes;
-use geminga_broker_core::table::{RowChange, Rows};
+use geminga_broker_gateway::table::{RowChange, Rows};
 use geminga_common::clock::Mono;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;

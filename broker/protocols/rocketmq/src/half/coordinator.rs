@@ -10,16 +10,15 @@ use crate::message::to_stored;
 use crate::metrics::{Counter, Metrics};
 use crate::wire::{Code, Status};
 use bytes::Bytes;
-use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::reserved::ROCKETMQ_SUBSCRIPTION;
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_core::session::{Appender, SharedLog};
-use geminga_broker_core::table::Rows;
-use geminga_broker_core::topic::{
-    AckedId, Appended, BatchRefusal, DerivedState, LogReader, QueueCursor, QueueEntry,
+use geminga_broker_gateway::session::{Appender, SharedLog};
+use geminga_broker_gateway::table::Rows;
+use geminga_broker_gateway::{
+    AckedId, Appended, BatchRefusal, DerivedState, GatewayError, LogReader, PublishOptions, QueueEntry,
+    SubscriptionHandle,
 };
-use geminga_broker_core::{Reply, TopicError};
-use geminga_broker_lease::{LeaseError, PublishOptions};
+use geminga_broker_rules::quota::Arrival;
+use geminga_broker_rules::{Reply, TopicError};
 use geminga_common::clock::Clock;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
@@ -28,7 +27,7 @@ use std::sync::Arc;
 
 pub(super) struct Coordinator {
     log: SharedLog,
-    cursor: QueueCursor,
+    cursor: SubscriptionHandle,
     decisions: DerivedState,
     /// Only tells whether the topic is still loaded.
     reader: Mutex<LogReader>,
@@ -67,7 +66,7 @@ impl Coordinator {
     async fn replay(&self, mut rows: Rows) -> Result<(), Status> {
         let mut from = self.cursor.status().await?.floor;
         loop {
-            let entries = self.cursor.read(from, Kind::Messages).await?;
+            let entries = self.cursor.read(from).await?;
             let Some(last) = entries.last() else { break };
             from = last.after;
             for entry in entries {
@@ -135,11 +134,11 @@ impl Coordinator {
         )?;
         let mut message = match &request.message {
             Some(message) => to_stored((**message).clone()),
-            None => geminga_broker_lease::decode(&request.entry)?.pop().unwrap_or_default(),
+            None => geminga_broker_gateway::decode(&request.entry)?.pop().unwrap_or_default(),
         };
         message.properties.push((HEADER_PROPERTY.to_owned(), request.header.to_text()));
         let options = PublishOptions { is_local: true, ..PublishOptions::default() };
-        let batch = geminga_broker_lease::encode(&[message], options, self.clock.wall_ms())?;
+        let batch = geminga_broker_gateway::encode(&[message], options, self.clock.wall_ms())?;
         let this = self.clone();
         let header = request.header.clone();
         let (reply, stored) = Reply::channel();
@@ -158,7 +157,7 @@ impl Coordinator {
         };
         appender.append(batch, insert).await;
         drop(slot);
-        Ok(stored.await?.map(drop).map_err(LeaseError::from)?)
+        Ok(stored.await?.map(drop).map_err(GatewayError::from)?)
     }
 
     async fn commit(&self, key: &Header, new: Sequence) -> Result<Response, Status> {
@@ -209,7 +208,7 @@ impl Coordinator {
         if let Some(payload) = find(&self.read_ahead.lock()) {
             return Ok(Some(payload));
         }
-        let entries = self.cursor.read(position, Kind::Messages).await?;
+        let entries = self.cursor.read(position).await?;
         let payload = find(&entries);
         *self.read_ahead.lock() = entries;
         if payload.is_none() && self.table.lock().roll_back(key) == Ok(true) {

@@ -7,7 +7,7 @@
 //! | [`Sequence`] | a row whose key is the id (8 bytes, big endian) | partition, producer, number |
 
 use bytes::Bytes;
-use geminga_broker_lease::Message;
+use geminga_broker_gateway::Message;
 use std::borrow::Cow;
 
 pub(super) const HEADER_PROPERTY: &str = "rocketmq.half";
@@ -65,7 +65,7 @@ pub(crate) fn checker<'a>(topic: &'a str, group: &str) -> Cow<'a, str> {
 
 /// Returns the header and the message without it, or `None` if the entry is not a half message.
 pub(crate) fn decode_entry(payload: &Bytes) -> Option<(Header, Message)> {
-    let mut message = geminga_broker_lease::decode(payload).ok()?.pop()?;
+    let mut message = geminga_broker_gateway::decode(payload).ok()?.pop()?;
     let (_, text) = message.properties.pop_if(|(name, _)| name == HEADER_PROPERTY)?;
     Some((Header::parse(&text)?, message))
 }

@@ -10,11 +10,11 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use geminga_broker_catalog::reserved::HALF_MESSAGE_TOPIC;
-use geminga_broker_core::rpc::{
-    self, Channel, Key, Kind, Opening, Prost, Requests, RouteError, Router as _, Stream, retry,
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_rpc::{
+    self as rpc, Channel, Key, Kind, Opening, Prost, Requests, RouteError, Router as _, Stream, retry,
 };
-use geminga_broker_core::topic::Client;
-use geminga_broker_core::{Core, Session, TopicError};
+use geminga_broker_rules::{Client, TopicError};
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;

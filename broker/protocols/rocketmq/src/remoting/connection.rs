@@ -13,7 +13,7 @@ use bytes::{BufMut as _, BytesMut};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use geminga_broker_core::topic_changes::TopicChanges;
+use geminga_broker_gateway::topic_changes::TopicChanges;
 use geminga_common::budget::{Budget, Permit};
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::tls::Stream;

@@ -1,8 +1,8 @@
 //! Remoting's response codes, and the mapping of the broker's errors to them.
 
 use crate::wire::{Code, Status};
-use geminga_broker_core::TopicError;
-use geminga_broker_lease::LeaseError;
+use geminga_broker_gateway::GatewayError;
+use geminga_broker_rules::TopicError;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ResponseCode {
@@ -60,8 +60,8 @@ impl From<Status> for Refusal {
     }
 }
 
-impl From<LeaseError> for Refusal {
-    fn from(error: LeaseError) -> Self {
+impl From<GatewayError> for Refusal {
+    fn from(error: GatewayError) -> Self {
         Status::from(error).into()
     }
 }

@@ -14,7 +14,7 @@ use crate::settings::{
 use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::reserved::RETRY_PREFIX;
-use geminga_broker_lease::{Fetch, LeaseError, Reader};
+use geminga_broker_gateway::{Fetch, GatewayError, Reader};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{SubscriptionName, TopicName};
 use serde::Deserialize;
@@ -140,7 +140,7 @@ fn offset_table<'a>(rows: impl IntoIterator<Item = (&'a str, u32, Value)>, more_
 }
 
 /// The reader of `times` belongs to no group, so its reads do not count as the group's.
-async fn queue_progress(reader: &Reader, times: Option<&Reader>, queue: u32) -> Result<Value, LeaseError> {
+async fn queue_progress(reader: &Reader, times: Option<&Reader>, queue: u32) -> Result<Value, GatewayError> {
     let bounds = reader.bounds(queue).await?;
     let committed = reader.committed(queue).await?.unwrap_or(0);
     let mut last_ms = 0;
@@ -161,8 +161,8 @@ async fn topic_progress(
     name: &TopicName,
     group: &SubscriptionName,
     is_named: bool,
-) -> Result<(Vec<Value>, u64), LeaseError> {
-    let topic = cx.peer.deps.leases.topic(&caller.client.session, name);
+) -> Result<(Vec<Value>, u64), GatewayError> {
+    let topic = caller.client.session.topic(name);
     let stats = topic.stats().await?.subscriptions.remove(group.as_str());
     if stats.is_none() && !is_named {
         return Ok((Vec::new(), 0));
@@ -189,8 +189,8 @@ pub(super) async fn progress(cx: &Context, caller: &Caller, request: &Command) -
     let mut per_minute = 0;
     for (name, answer) in names.iter().zip(answers) {
         let (queues, rate) = match answer {
-            Err(LeaseError::TopicNotFound(_)) => continue,
-            Err(LeaseError::Forbidden(_)) if !is_named => continue,
+            Err(GatewayError::TopicNotFound(_)) => continue,
+            Err(GatewayError::Forbidden(_)) if !is_named => continue,
             answer => answer?,
         };
         rows.extend((0..).zip(queues).map(|(queue, row)| (name.local(), queue, row)));

@@ -11,7 +11,7 @@ use crate::settings::RETRY_DELAYS_SECONDS;
 use crate::validation::DELAY_MS_MAX;
 use crate::wire::MessageType;
 use bytes::{Buf as _, Bytes};
-use geminga_broker_lease::{BATCH_MAX, Message};
+use geminga_broker_gateway::{BATCH_MAX, Message};
 use std::io::Read;
 
 /// The numeric fields of a message. Each is absent if it is 0.

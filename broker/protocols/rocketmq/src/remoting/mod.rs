@@ -25,8 +25,10 @@ mod pull;
 mod queries;
 mod record;
 mod replies;
+mod reply_topics;
 mod retries;
 mod send;
+mod send_fields;
 mod topics;
 mod transactions;
 

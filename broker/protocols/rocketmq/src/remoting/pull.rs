@@ -12,7 +12,7 @@ use crate::message::{REAL_TOPIC, identified, property};
 use crate::metrics::Counter;
 use crate::validation::BATCH_MAX;
 use geminga_broker_catalog::reserved::RETRY_PREFIX;
-use geminga_broker_lease::{Delivery, Fetch, Fetched};
+use geminga_broker_gateway::{Delivery, Fetch, Fetched};
 use geminga_common::budget::Permit;
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use super::record::{self, BODY_BYTES_MAX, Locator, Place};
 use super::topics;
 use crate::message::{ID, KEYS, identified, property};
 use futures::{StreamExt as _, TryStreamExt as _};
-use geminga_broker_lease::{Delivery, Fetch, Reader};
+use geminga_broker_gateway::{Delivery, Fetch, Reader};
 use geminga_common::budget::Permit;
 use std::ops::Range;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::message::{
     TRANSACTION_ID, TYPE, USER_PREFIX, number, property,
 };
 use bytes::BufMut as _;
-use geminga_broker_lease::Message;
+use geminga_broker_gateway::Message;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 

@@ -6,11 +6,12 @@
 use super::context::{Caller, Context};
 use super::error::{ResponseCode, Result};
 use super::frame::Command;
+use super::members;
 use super::message::{NAME_END, PROPERTY_END};
-use super::{members, send};
 use crate::groups::{Description, Event, GroupLink, Member, Request};
 use crate::message::{property, set_property};
-use geminga_broker_lease::Message;
+use crate::remoting::send_fields::reply_fields;
+use geminga_broker_gateway::Message;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::rng::Rng;
 
@@ -20,11 +21,6 @@ const STORED_REPLY_TO: &str = "rocketmq.system.REPLY_TO_CLIENT";
 /// No consumer group has this character in its name.
 const SEPARATOR: char = '~';
 const CLIENT_ID_BYTES_MAX: usize = 255;
-
-/// The topic that clients name in a reply.
-pub(super) fn is_reply_topic(cx: &Context, name: &str) -> bool {
-    name.strip_suffix("_REPLY_TOPIC") == Some(&cx.peer.deps.core.config().cluster)
-}
 
 /// A request that a consumer forwards keeps its address.
 pub(super) fn is_request(message: &Message) -> bool {
@@ -76,7 +72,7 @@ pub(super) async fn reply(
             ResponseCode::MessageIllegal.with(format!("the body exceeds the limit of {size_max} bytes"))
         );
     }
-    let mut fields = send::reply_fields(request, has_long_names);
+    let mut fields = reply_fields(request, has_long_names);
     let now_ms = caller.client.now_ms();
     let no_address = || ResponseCode::SystemError.with("the reply lacks the address of a request");
     let (_, properties) = fields.iter_mut().find(|(name, _)| name == "properties").ok_or_else(no_address)?;

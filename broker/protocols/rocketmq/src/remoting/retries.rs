@@ -17,7 +17,7 @@ use crate::timers::Target;
 use futures::future::try_join_all;
 use geminga_broker_auth::TopicOperation;
 use geminga_broker_catalog::reserved::{DEAD_LETTER_PREFIX, RETRY_PREFIX};
-use geminga_broker_lease::{Delivery, Fetch, Message};
+use geminga_broker_gateway::{Delivery, Fetch, Message};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -5,6 +5,7 @@ use super::error::{ResponseCode, Result};
 use super::frame::Command;
 use super::message::{REAL_QUEUE, Sent, apply_delay, from_batch};
 use super::record::{BODY_BYTES_MAX, Locator, OffsetId, REGION};
+use super::send_fields::{LONG, Names, SHORT};
 use super::topics::{self, BROKER_NAME};
 use super::{replies, retries, transactions};
 use crate::calls::{append_when_due, cancel};
@@ -13,80 +14,14 @@ use crate::message::{ID, is_timed, property, set_property};
 use crate::metrics::Counter;
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use geminga_broker_catalog::reserved::RETRY_PREFIX;
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_lease::Message;
+use geminga_broker_gateway::Message;
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::rng::Rng;
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
 const DEFAULT_QUEUES: u32 = 4;
 const BURST_BYTES_MAX: usize = 32 << 10;
-
-/// The names of a request's fields.
-struct Names {
-    group: &'static str,
-    topic: &'static str,
-    default_topic: &'static str,
-    default_queues: &'static str,
-    queue: &'static str,
-    system_flags: &'static str,
-    born_ms: &'static str,
-    flag: &'static str,
-    properties: &'static str,
-    reconsumed: &'static str,
-    reconsumed_max: &'static str,
-    is_batch: &'static str,
-}
-
-const LONG: Names = Names {
-    group: "producerGroup",
-    topic: "topic",
-    default_topic: "defaultTopic",
-    default_queues: "defaultTopicQueueNums",
-    queue: "queueId",
-    system_flags: "sysFlag",
-    born_ms: "bornTimestamp",
-    flag: "flag",
-    properties: "properties",
-    reconsumed: "reconsumeTimes",
-    reconsumed_max: "maxReconsumeTimes",
-    is_batch: "batch",
-};
-const SHORT: Names = Names {
-    group: "a",
-    topic: "b",
-    default_topic: "c",
-    default_queues: "d",
-    queue: "e",
-    system_flags: "f",
-    born_ms: "g",
-    flag: "h",
-    properties: "i",
-    reconsumed: "j",
-    reconsumed_max: "l",
-    is_batch: "m",
-};
-
-/// The fields of a reply that its recipient gets, with their long names.
-pub(super) fn reply_fields(request: &Command, has_long_names: bool) -> Vec<(String, String)> {
-    let list = |it: &Names| {
-        [
-            it.group,
-            it.topic,
-            it.default_topic,
-            it.default_queues,
-            it.queue,
-            it.system_flags,
-            it.born_ms,
-            it.flag,
-            it.properties,
-            it.reconsumed,
-        ]
-    };
-    let sent = list(if has_long_names { &LONG } else { &SHORT }).map(|name| request.fields.get(name));
-    let present = list(&LONG).into_iter().zip(sent).filter(|(_, value)| !value.is_empty());
-    present.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
 
 /// The offset message ids of a send, separated by commas.
 struct Ids(OffsetId, usize);

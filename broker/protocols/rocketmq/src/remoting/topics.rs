@@ -3,16 +3,16 @@
 use super::context::{Caller, Context};
 use super::error::{Refusal, ResponseCode, Result};
 use super::frame::Command;
-use super::replies;
 use crate::client::OpenTopic;
 use crate::names;
+use crate::remoting::reply_topics::is_reply_topic;
 use crate::settings::{APPEND_WHEN_DUE, MESSAGE_TYPE, Properties, TopicSettings};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::reserved::RETRY_PREFIX;
 use geminga_broker_catalog::{NamespaceError, PartitionedTopicMetadata, Retention, TopicRecord};
-use geminga_broker_core::TopicError;
-use geminga_broker_core::session::Admin;
-use geminga_broker_lease::LeaseError;
+use geminga_broker_gateway::GatewayError;
+use geminga_broker_gateway::session::Admin;
+use geminga_broker_rules::TopicError;
 use geminga_common::names::TopicName;
 use serde_json::{Value, json};
 
@@ -52,14 +52,14 @@ fn automatic_count(caller: &Caller, topic: &OpenTopic) -> Result<Option<u32>> {
 /// `None` if the topic does not exist.
 pub(super) async fn queue_count(topic: &OpenTopic) -> Result<Option<u32>> {
     match topic.handle.partitions(false).await {
-        Err(LeaseError::TopicNotFound(_)) => Ok(None),
+        Err(GatewayError::TopicNotFound(_)) => Ok(None),
         count => Ok(Some(count?.max(1))),
     }
 }
 
 pub(super) async fn route(cx: &Context, caller: &Caller, request: &Command) -> Result<Command> {
     let name = request.fields.get("topic");
-    if replies::is_reply_topic(cx, name) {
+    if is_reply_topic(cx, name) {
         return Ok(route_of(cx, 1, READ_WRITE));
     }
     let topic = caller.topic(name)?;
@@ -202,7 +202,7 @@ pub(super) async fn create(caller: &Caller, request: &Command) -> Result<Command
 /// The topics of the caller's namespace that a RocketMQ client can name.
 pub(super) async fn all(caller: &Caller) -> Result<Vec<TopicName>> {
     let client = &caller.client;
-    let mut topics = client.deps.leases.topics(&client.session, &client.default_namespace).await?;
+    let mut topics = client.session.base_topics(&client.default_namespace).await?;
     topics.retain(|topic| names::is_valid_topic(topic.local()));
     Ok(topics)
 }

@@ -12,7 +12,7 @@ use crate::half::{Operation, Request, decode_entry};
 use crate::message::{ID, REAL_TOPIC, TYPE, property, set_property};
 use crate::wire::{Code, MessageType};
 use geminga_broker_auth::Resource;
-use geminga_broker_lease::{Message, PublishOptions};
+use geminga_broker_gateway::{Message, PublishOptions};
 use geminga_common::rng::Rng;
 
 const CHECK_TRANSACTION: i32 = 39;
@@ -44,7 +44,7 @@ pub(super) async fn begin(
     message.properties.retain(|(name, _)| name != HALF);
     set_property(&mut message, TYPE, MessageType::Transaction.as_str_name());
     let entry =
-        geminga_broker_lease::encode(std::slice::from_ref(&message), PublishOptions::default(), 0)?.payload;
+        geminga_broker_gateway::encode(std::slice::from_ref(&message), PublishOptions::default(), 0)?.payload;
     let mut request =
         Request { entry: entry.into_bytes(), ..Request::new(Operation::Prepare, topic.name.local(), id) };
     group.clone_into(&mut request.header.group);

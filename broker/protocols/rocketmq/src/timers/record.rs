@@ -2,7 +2,7 @@
 //! the namespace and the message id, separated by spaces. The entry provides the checksum.
 
 use geminga_broker_catalog::reserved::TIMER_TOPIC;
-use geminga_broker_lease::Message;
+use geminga_broker_gateway::Message;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 
 pub(super) const PROPERTY: &str = "rocketmq.timer";

@@ -1,16 +1,17 @@
 //! Stores timed messages, and keeps a mover running on the owner of each timer topic that may have any.
 
-use super::mover::Mover;
+use super::mover::DueMessages;
 use super::record::{PROPERTY, Target, subscription, timer_topic};
 use crate::message;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use geminga_broker_catalog::Retention;
-use geminga_broker_core::quota::Arrival;
-use geminga_broker_core::rpc::{Key, Kind, Opening, Router as _, retry};
-use geminga_broker_core::topic::Client;
-use geminga_broker_core::{Core, Session, TopicError};
-use geminga_broker_lease::{LeaseError, Leases, Message, PublishOptions, Published, Publisher, Start, Topic};
+use geminga_broker_gateway::{
+    Core, GatewayError, Message, PublishOptions, Published, Publisher, Session, Start, Topic,
+};
+use geminga_broker_rpc::{Key, Kind, Opening, Router as _, retry};
+use geminga_broker_rules::quota::Arrival;
+use geminga_broker_rules::{Client, TopicError};
 use geminga_common::ids::Position;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::NamespaceName;
@@ -48,7 +49,6 @@ pub(crate) struct TimerWriter([tokio::sync::Mutex<Option<(Publisher, Instant)>>;
 
 pub(crate) struct Timers {
     core: Arc<Core>,
-    leases: Arc<Leases>,
     /// Represents the writers and movers in the stats.
     client: Arc<dyn Client>,
     /// The running movers, with the time at which each was last woken.
@@ -57,11 +57,10 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    pub(crate) fn start(core: &Arc<Core>, leases: &Arc<Leases>) -> Arc<Self> {
-        let client = leases.client("broker", "rocketmq");
+    pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
+        let client = core.client("broker", "rocketmq");
         let this = Arc::new(Self {
             core: core.clone(),
-            leases: leases.clone(),
             client,
             movers: Default::default(),
             log: Default::default(),
@@ -80,7 +79,7 @@ impl Timers {
     }
 
     fn topic(&self, namespace: &NamespaceName) -> Topic {
-        self.leases.topic(&Session::internal(&self.core, namespace), &timer_topic(namespace))
+        Session::internal(&self.core, namespace).topic(&timer_topic(namespace))
     }
 
     /// The topic's own policies show that from memory.
@@ -88,7 +87,7 @@ impl Timers {
         self.core.catalog().topic_record(&timer_topic(namespace)).is_some()
     }
 
-    async fn create(&self, namespace: &NamespaceName) -> Result<(), LeaseError> {
+    async fn create(&self, namespace: &NamespaceName) -> Result<(), GatewayError> {
         let topic = self.topic(namespace);
         let name = timer_topic(namespace);
         topic.create().await?;
@@ -107,7 +106,7 @@ impl Timers {
         arrival: Arrival,
         target: &Target,
         mut message: Message,
-    ) -> Result<Published, LeaseError> {
+    ) -> Result<Published, GatewayError> {
         let namespace = target.topic.namespace();
         let mut slot = writer.0[arrival as usize].lock().await;
         let publisher = match &mut *slot {
@@ -144,7 +143,7 @@ impl Timers {
         target: &Target,
         position: Position,
         message_id: &str,
-    ) -> Result<bool, LeaseError> {
+    ) -> Result<bool, GatewayError> {
         self.topic(target.topic.namespace())
             .cancel_delayed(0, position, (PROPERTY, &target.to_text(message_id)))
             .await
@@ -189,13 +188,12 @@ impl Timers {
     async fn run(&self, namespace: &NamespaceName) {
         let session = Session::internal(&self.core, namespace);
         let topic = self.topic(namespace);
-        let warn = |error: &LeaseError, text: &str| {
+        let warn = |error: &GatewayError, text: &str| {
             if let Some(suppressed) = self.log.admit(self.core.clock().mono()) {
                 tracing::warn!(%namespace, %error, suppressed, "RocketMQ timers: {text}");
             }
         };
-        let mover =
-            Mover { leases: &self.leases, session: &session, client: &self.client, namespace, warn: &warn };
+        let mover = DueMessages { session: &session, client: &self.client, namespace, warn: &warn };
         let moving = async {
             loop {
                 let Err(error) = mover.run(&topic).await;
@@ -227,7 +225,7 @@ impl Timers {
                         it.unclaimed == 0
                             && it.subscriptions.values().all(|it| it.depth + it.in_flight + it.deferred == 0)
                     }
-                    Err(error) => matches!(error, LeaseError::TopicNotFound(_)),
+                    Err(error) => matches!(error, GatewayError::TopicNotFound(_)),
                 };
                 counted_at = Instant::now();
             }

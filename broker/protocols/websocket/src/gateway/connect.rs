@@ -3,7 +3,7 @@
 use super::frames::{Attach, Channel, EntryId, Frame, Role};
 use crate::error::Failure;
 use geminga_broker_catalog::Namespaces;
-use geminga_broker_core::{Core, Session};
+use geminga_broker_gateway::{Core, Session};
 use geminga_broker_rpc::{Key, Router as _, retry};
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::error::Code;

@@ -7,15 +7,16 @@ use super::frames::{
 use crate::error::Failure;
 use axum::http::StatusCode;
 use futures::future::BoxFuture;
-use geminga_broker_core::session::{Caller, Consumer, SubscribeOptions};
-use geminga_broker_core::topic::{
-    Ack, AckedId, Activation, Client, ConsumerClosed, ConsumerSink, ConsumerSpec, DeliveredEntry,
-    DeliveryInfo, InitialPosition, NewEntry, NewOwner, ProducerSink, ProducerSpec, Rejection, SeekTarget,
-    SequenceIds, Wake, WriteGrant,
-};
-use geminga_broker_core::{Core, Reply, Session, TopicError};
 use geminga_broker_dispatch::SubscriptionType;
-use geminga_broker_rpc::WithBody;
+use geminga_broker_gateway::session::{Consumer, SubscribeOptions};
+use geminga_broker_gateway::{Core, Session};
+use geminga_broker_rpc::{Caller, WithBody};
+use geminga_broker_rules::{Client, Reply, TopicError};
+use geminga_broker_topic::{
+    Ack, AckedId, Activation, ConsumerClosed, ConsumerSink, ConsumerSpec, DeliveredEntry, DeliveryInfo,
+    InitialPosition, NewEntry, NewOwner, ProducerSink, ProducerSpec, Rejection, SeekTarget, SequenceIds,
+    Wake, WriteGrant,
+};
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};

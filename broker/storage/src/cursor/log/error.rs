@@ -1,6 +1,7 @@
 //! Errors of an open cursor log.
 
-use crate::cursor::record::{CursorId, PROPERTIES_MAX};
+use crate::cursor::id::CursorId;
+use crate::cursor::record::PROPERTIES_MAX;
 use geminga_bookie_client::ledgers::{AppendError, CreateError};
 
 /// Why a log is poisoned, that is, permanently failed. A request that gets this error has an unknown outcome

@@ -11,7 +11,7 @@
 //! the end of a ledger are ignored.
 
 use crate::codec::{DecodeError, Reader, put_varint};
-use crate::cursor::record::{ENTRY_MAX, PACKED_MAX};
+use crate::cursor::record::PACKED_MAX;
 use bytes::Bytes;
 
 const VERSION: u8 = 2;
@@ -68,6 +68,7 @@ impl Joiner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cursor::record::ENTRY_MAX;
     use geminga_common::rng::Rng;
 
     fn join(stored: &[Bytes]) -> Result<Vec<Bytes>, DecodeError> {

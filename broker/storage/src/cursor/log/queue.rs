@@ -1,8 +1,9 @@
 //! The command queue between a cursor log's handles and its task.
 
 use super::error::{Failed, WriteError};
+use crate::cursor::id::CursorId;
 use crate::cursor::log_state::{Attachments, Cursors};
-use crate::cursor::record::{CursorId, CursorImage, Record};
+use crate::cursor::record::{CursorImage, Record};
 use crate::cursor::state::Delta;
 use geminga_bookie_client::ledgers::WriterEvent;
 use geminga_bookie_client::registry::suspects::Suspect;

@@ -14,8 +14,9 @@
 
 use super::deps::Deps;
 use super::parts::Joiner;
+use crate::cursor::id::CursorId;
 use crate::cursor::log_state::Cursors;
-use crate::cursor::record::{self, Cursor, CursorId, CursorImage, Record};
+use crate::cursor::record::{self, Cursor, CursorImage, Record};
 use crate::cursor::state::Acked;
 use crate::managed_ledger::record as topic_record;
 use geminga_bookie_client::ledgers::ReadError;

@@ -1,7 +1,8 @@
 //! Writes one imported ledger to the bookies or to the write-ahead log.
 
 use super::ImportError;
-use crate::managed_ledger::side::{FinishedSide, Purpose, SideWriter};
+use crate::managed_ledger::side::{FinishedSide, Purpose};
+use crate::managed_ledger::side_io::SideWriter;
 use bytes::Bytes;
 use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::ledgers::{NewEntry, StorageClass};

@@ -15,28 +15,22 @@
 //! | for each block, the id after its last entry | varint |
 //! | trailer, defined by the ledger's purpose | the remaining bytes |
 
-mod abandoned;
 pub(super) mod objects;
-mod reader;
 pub(crate) mod summary;
-#[cfg(test)]
-mod tests;
-mod writer;
+pub(super) mod writers;
 
-pub use abandoned::{SideWriters, delete_abandoned};
 pub use objects::{ObjectChange, SideObject};
-pub use reader::{Footer, SideReader};
-pub(crate) use writer::ENTRY_BYTES_MAX;
-pub use writer::{FinishedSide, SideFactory, SideWriter};
+pub use writers::SideWriters;
 
 use crate::codec::DecodeError;
 use bytes::Bytes;
 use geminga_bookie_client::ledgers::{AppendError, CreateError, ReadError};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::ids::{EntryId, LedgerId};
-use geminga_common::metadata::MetaError;
+use geminga_common::metadata::{MetaError, Txn};
+use writers::Registration;
 
-const FOOTER_VERSION: u8 = 1;
+pub(super) const FOOTER_VERSION: u8 = 1;
 
 /// What a side ledger holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,5 +91,25 @@ pub enum SideError {
 impl From<DecodeError> for SideError {
     fn from(_: DecodeError) -> Self {
         Self::Corrupt
+    }
+}
+
+/// The largest entry of a side ledger.
+pub(crate) const ENTRY_BYTES_MAX: usize = 60 << 10;
+
+/// A complete side ledger that its topic does not list yet. If it is dropped, the ledger is deleted.
+#[derive(Debug)]
+pub struct FinishedSide {
+    pub(in crate::managed_ledger) side: SideLedger,
+    /// Closes the ledger. It must be part of the transaction that lists the ledger.
+    pub(in crate::managed_ledger) close: Txn,
+    pub(super) _registration: Registration,
+}
+
+impl FinishedSide {
+    /// The ledger's id.
+    #[must_use]
+    pub fn id(&self) -> LedgerId {
+        self.side.ledger.id
     }
 }

@@ -127,7 +127,7 @@ async fn an_old_ledger_and_one_that_is_not_resumable_are_recovered() {
     for (age, is_resumable, is_resumed) in
         [(roll_age / 2, true, true), (roll_age, true, false), (Duration::ZERO, false, false)]
     {
-        let mut rig = Rig::new(small());
+        let rig = Rig::new(small());
         rig.clock.advance(roll_age);
         put_owner(&rig, "A").await;
         let mut first = rig.owned_by("A", 1);

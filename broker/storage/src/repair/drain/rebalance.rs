@@ -12,7 +12,6 @@ use crate::repair::survey::{Holdings, Survey};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::repair::drain::DrainRecord;
 use geminga_bookie_client::rpc::BookieRef;
-use geminga_common::metadata::cluster_level::{self, Level};
 use geminga_common::metadata::{MetaError, Op, Txn};
 use geminga_common::retry::Backoff;
 use parking_lot::Mutex;

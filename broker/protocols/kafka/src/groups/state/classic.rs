@@ -10,7 +10,7 @@ use super::payload;
 use super::rows::{ClassicRow, GroupRow, Subscription};
 use super::step::{GroupResult, Reply, Sender, Step, Ticket, millis};
 use bytes::Bytes;
-use geminga_broker_core::groups::GroupState;
+use geminga_broker_gateway::groups::GroupState;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use std::collections::{BTreeMap, HashMap};

@@ -10,8 +10,8 @@ use super::rows::{self, ClassicRow, ConfigsRow, GroupRow, Key, MemberProbe, Name
 use super::step::{GroupResult, Sender, Step, Ticket};
 use crate::configs::Configs;
 use crate::configs::groups::{GroupSettings, MemberTimes};
-use geminga_broker_core::groups::{Deletion, GroupState};
-use geminga_broker_core::table::Rows;
+use geminga_broker_gateway::groups::{Deletion, GroupState};
+use geminga_broker_topic::table::Rows;
 use geminga_common::clock::Mono;
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;

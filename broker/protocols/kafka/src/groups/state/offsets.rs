@@ -5,7 +5,7 @@
 
 use super::rows::{Key, NamedPartition, OffsetRow};
 use super::step::{GroupResult, Step};
-use geminga_broker_core::transaction::Outcome;
+use geminga_broker_rules::transaction::Outcome;
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;
 use std::collections::BTreeMap;

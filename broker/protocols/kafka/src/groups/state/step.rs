@@ -3,7 +3,7 @@
 use super::assignor::Partitions;
 use super::rows::{self, GroupRow, Identity, Key};
 use bytes::Bytes;
-use geminga_broker_core::table::RowChange;
+use geminga_broker_topic::table::RowChange;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use std::time::Duration;

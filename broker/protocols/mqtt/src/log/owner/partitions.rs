@@ -6,13 +6,12 @@ use crate::log::layout::{Layout, PartitionId, TOPIC};
 use crate::log::types::LogError;
 use crate::log::wire::{Request, Response};
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, Shared};
+use futures::future::Shared;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
 use geminga_broker_catalog::Changes;
-use geminga_broker_core::idle::{Held, Users};
-use geminga_broker_core::table::ShardId;
-use geminga_broker_core::topic::Client;
-use geminga_broker_core::{Core, Session};
+use geminga_broker_gateway::idle::{Held, Users};
+use geminga_broker_gateway::table::ShardId;
+use geminga_broker_gateway::{Core, Session};
 use geminga_common::names::TopicName;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
@@ -135,8 +134,7 @@ impl Partitions {
 
     /// Returns the end of the log if it has removed the partition for being idle.
     async fn run(&self, topic: &TopicName, users: &Users, reply: oneshot::Sender<Loaded>) -> Option<u64> {
-        let loaded =
-            Box::pin(Partition::load(&self.core, topic, Arc::new(AllClients(self.core.next_id())))).await;
+        let loaded = Box::pin(Partition::load(&self.core, topic, self.core.client("internal", "MQTT"))).await;
         drop(reply.send(loaded.as_ref().map(|it| it.0.clone()).map_err(|error| error.clone().into())));
         let (partition, mut reader) = loaded.ok()?;
         loop {
@@ -147,26 +145,5 @@ impl Partitions {
                 return Some(end);
             }
         }
-    }
-}
-
-/// Stands for the MQTT clients in a topic's stats.
-struct AllClients(u64);
-
-impl Client for AllClients {
-    fn id(&self) -> u64 {
-        self.0
-    }
-
-    fn address(&self) -> &str {
-        "internal"
-    }
-
-    fn version(&self) -> &str {
-        "MQTT"
-    }
-
-    fn probe(&self, _: Duration) -> BoxFuture<'_, bool> {
-        Box::pin(async { true })
     }
 }

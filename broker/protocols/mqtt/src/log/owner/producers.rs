@@ -4,7 +4,7 @@
 //! Beyond its limits the table forgets sequences. That can duplicate a message, but never drops one.
 
 use crate::format::Once;
-use geminga_broker_core::table::RowChange;
+use geminga_broker_gateway::table::RowChange;
 use prost::Message as _;
 use std::collections::{HashMap, HashSet, VecDeque};
 

@@ -3,9 +3,9 @@
 use crate::log::wire::{IndexedEntry, RESPONSE_BYTES, Response};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::reserved::HOLD_SUBSCRIPTION;
-use geminga_broker_core::TopicError;
-use geminga_broker_core::session::SharedLog;
-use geminga_broker_core::topic::{AdminRequest, LogQuery, LogReader};
+use geminga_broker_gateway::session::SharedLog;
+use geminga_broker_gateway::{AdminRequest, LogQuery, LogReader};
+use geminga_broker_rules::TopicError;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
@@ -54,9 +54,9 @@ impl Reads {
     /// The first index that the hold keeps. Queued messages below it are parked or dropped.
     async fn floor(&self) -> Result<u64, TopicError> {
         let name = SubscriptionName::parse(HOLD_SUBSCRIPTION).expect("a valid subscription name");
-        let topic = self.log.leased();
+        let topic = self.log.topic();
         let known = self.pool.lock().floor;
-        let (position, _) = topic.status(name).await?;
+        let position = topic.subscription(name).status().await?.floor;
         if let Some((_, index)) = known.filter(|(at, _)| *at == position) {
             return Ok(index);
         }
@@ -70,7 +70,7 @@ impl Reads {
     /// The bytes per message from the latest [`Self::floor`] on.
     async fn average_size(&self, floor: u64) -> Result<u64, TopicError> {
         let Some((from, _)) = self.pool.lock().floor else { return Ok(0) };
-        let bytes = self.log.leased().0.admin(|reply| AdminRequest::SizeFrom(from, reply)).await?;
+        let bytes = self.log.topic().admin(|reply| AdminRequest::SizeFrom(from, reply)).await?;
         Ok(bytes.checked_div(self.end().await?.saturating_sub(floor)).unwrap_or(0))
     }
 
@@ -78,7 +78,7 @@ impl Reads {
     pub(super) async fn fetch(&self, mut indexes: &[u64]) -> Result<Response, TopicError> {
         let floor = self.floor().await?;
         let Some(end) = indexes.last().map(|last| last + 1) else {
-            let age_ms = self.log.leased().0.admin(AdminRequest::Rules).await?.expire_after_ms;
+            let age_ms = self.log.topic().admin(AdminRequest::Rules).await?.expire_after_ms;
             let expired_ms = age_ms.map_or(0, |age_ms| self.clock.wall_ms().saturating_sub(age_ms));
             return Ok(Response {
                 expired_ms,

@@ -3,9 +3,10 @@
 use crate::format::decode;
 use crate::log::types::{LogError, Outcome};
 use crate::log::wire::{IndexedEntry, RESPONSE_BYTES, Response};
-use crate::names::{has_wildcard, literal_prefix, matches};
+use crate::names::{has_wildcard, literal_prefix};
 use bytes::{Buf as _, Bytes};
-use geminga_broker_core::table::RowChange;
+use geminga_broker_auth::mqtt_filter::matches;
+use geminga_broker_gateway::table::RowChange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;

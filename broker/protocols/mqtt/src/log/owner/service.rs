@@ -3,7 +3,7 @@
 use super::intake::Intake;
 use super::partitions::Partitions;
 use crate::log::wire::{Appends, Queries};
-use geminga_broker_core::rpc::Prost;
+use geminga_broker_rpc::Prost;
 use std::sync::Arc;
 
 pub(in crate::log) fn serve(partitions: &Arc<Partitions>) {

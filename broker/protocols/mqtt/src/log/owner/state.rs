@@ -15,7 +15,7 @@ use super::retained::{self, Retained};
 use crate::format::Summary;
 use crate::log::types::{Hold, LogError};
 use bytes::Bytes;
-use geminga_broker_core::table::{RowChange, Rows};
+use geminga_broker_gateway::table::{RowChange, Rows};
 use prost::Message as _;
 use std::collections::{BTreeMap, HashSet};
 

@@ -5,7 +5,7 @@ use crate::message::{Ends, Message};
 use crate::packet::Connect;
 use crate::state::parked::Plan;
 use crate::state::{Client, Fetched, Handle, ShardState, Subscription, Wanted};
-use geminga_broker_core::table::Rows;
+use geminga_broker_gateway::table::Rows;
 use std::sync::Arc;
 
 /// The topic name that marks a message of an aborted transaction. Reads and the floor skip it.

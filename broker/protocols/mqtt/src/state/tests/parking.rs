@@ -2,7 +2,7 @@
 
 use super::harness::World;
 use crate::state::{Member, Subscription, offline};
-use geminga_broker_core::inventory::Page;
+use geminga_broker_gateway::inventory::Page;
 use std::sync::Arc;
 
 /// An offline session whose messages are the first of partition 0.

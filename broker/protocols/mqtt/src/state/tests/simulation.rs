@@ -3,10 +3,11 @@
 use super::harness::{ABORTED, World};
 use crate::log::Stored;
 use crate::message::Ends;
-use crate::names::{is_valid_filter, matches};
+use crate::names::is_valid_filter;
 use crate::packet::Ack;
 use crate::state::trie::Trie;
 use crate::state::{Handle, Need};
+use geminga_broker_auth::mqtt_filter::matches;
 use geminga_common::rng::Rng;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

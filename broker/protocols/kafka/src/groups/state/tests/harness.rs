@@ -6,7 +6,7 @@ use crate::groups::state::consumer::{Heartbeat, Progress};
 use crate::groups::state::group::{self, Group};
 use crate::groups::state::rows::{ClassicRow, Identity, OffsetRow, Protocol, Settings};
 use crate::groups::state::step::{GroupResult, Reply, Sender, Step, Ticket};
-use geminga_broker_core::table::{ROW_BYTES_MAX, RowChange, Rows};
+use geminga_broker_topic::table::{ROW_BYTES_MAX, RowChange, Rows};
 use geminga_common::ids::TransactionId;
 use std::collections::HashMap;
 use std::sync::Arc;

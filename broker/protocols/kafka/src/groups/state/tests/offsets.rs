@@ -2,8 +2,8 @@
 
 use super::harness::{Harness, TOPIC, join, sender};
 use crate::groups::state::group::Group;
-use geminga_broker_core::groups::Deletion;
-use geminga_broker_core::transaction::Outcome::{self, Abort, Commit};
+use geminga_broker_gateway::groups::Deletion;
+use geminga_broker_rules::transaction::Outcome::{self, Abort, Commit};
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError::*;
 

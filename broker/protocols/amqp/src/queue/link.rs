@@ -1,0 +1,76 @@
+//! The messages between a handle and its queue. Add fields and variants only at the end.
+
+use super::types::{ConsumerOptions, DeleteIf, Outcome, QueueError, QueueSpec, Stats};
+use bytes::Bytes;
+use geminga_broker_rpc::{Kind, Opening, WithBody};
+use geminga_broker_rules::quota::Arrival;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Sends a message with its payload, which is empty for most kinds. It never waits.
+pub(crate) type Sink<T> = Arc<dyn Fn(T, Bytes) + Send + Sync>;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Call {
+    Stats,
+    Touch,
+    Get,
+    Purge,
+    Delete(DeleteIf),
+    /// With the consumer's credit in bytes. The call's id becomes the consumer's.
+    Consume(ConsumerOptions, i64),
+    /// Makes the queue read its settings again.
+    Reconfigure,
+}
+
+/// Ids are unique within a handle.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Command {
+    Publish(u64),
+    Call(u64, Call),
+    Credit {
+        consumer: u64,
+        messages: u32,
+        bytes: i64,
+    },
+    Cancel(u64),
+    /// With the message's index.
+    Settle(u64, Outcome),
+    /// Publishes a message that the storage quota does not refuse. It needs cluster level 8.
+    Move(u64),
+}
+
+impl Command {
+    pub(crate) fn arrival(&self) -> Arrival {
+        if matches!(self, Self::Move(_)) { Arrival::Moved } else { Arrival::New }
+    }
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Delivered {
+    pub(crate) index: u64,
+    pub(crate) redelivered: bool,
+    pub(crate) count: u32,
+}
+
+pub(crate) type Answer = Result<(Stats, Option<Delivered>), QueueError>;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Notice {
+    Confirm(u64, Result<(), QueueError>),
+    Answer(u64, Answer),
+    Deliver(u64, Delivered),
+    /// The last notice of a link.
+    Closed(QueueError),
+}
+
+/// Opens a link.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Open(pub(crate) QueueSpec);
+
+impl Opening for Open {
+    const KIND: Kind = Kind::Queue;
+    const KEEPS_PAYLOADS: bool = true;
+    type Command = WithBody<Command>;
+    type Notice = WithBody<Notice>;
+}

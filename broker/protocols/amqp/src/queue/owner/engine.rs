@@ -1,0 +1,104 @@
+//! Translates between the commands of links and the work-queue engine.
+
+use crate::queue::link::{Command, Delivered, Notice, Sink};
+use crate::queue::owner::ttls::Ttls;
+use crate::queue::types::{Outcome, Overflow, QueueError, Settings, Stats};
+use bytes::Bytes;
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_gateway::{ConsumerConfig, Engine, QueueEvent};
+use geminga_broker_queue::{self as work, Claim, NEVER, Policy, Priorities, Receipt};
+use geminga_broker_rules::stored_message::StoredMessage;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::sync::mpsc;
+
+/// The queue's arguments and policy, as the gateway takes them. The engine limits the dead letters in transit.
+pub(super) fn config(settings: &Settings, ttls: &Ttls, events: mpsc::Sender<QueueEvent>) -> ConsumerConfig {
+    let policy = Policy {
+        priorities: match settings.max_priority {
+            0 => settings.high_priority.map_or(Priorities::Ignored, Priorities::Weighted),
+            max => Priorities::Strict(max),
+        },
+        ttl_ms: settings.message_ttl_ms.or(Some(NEVER)),
+        max_length: settings.max_length,
+        max_bytes: settings.max_bytes,
+        drops_head: settings.overflow == Overflow::DropHead,
+        max_deliveries: settings.delivery_limit.map(|requeues| requeues.saturating_add(1)),
+        max_held: None,
+        single_active: settings.single_active,
+        activates_by_priority: settings.is_quorum(),
+    };
+    ConsumerConfig {
+        policy,
+        earlier_ttls: ttls.earlier.clone(),
+        dead_letters: settings.dead_letters,
+        ..ConsumerConfig::new(Kind::Amqp, move |event| drop(events.try_send(event)))
+    }
+}
+
+pub(super) fn counts(stats: &work::Stats) -> Stats {
+    Stats { ready: stats.ready, unacked: stats.held, consumers: stats.consumers, ..Stats::default() }
+}
+
+/// A consumer, or a `get`.
+pub(super) struct Outlet {
+    pub(super) notices: Sink<Notice>,
+    pub(super) id: u64,
+    pub(super) shows_count: bool,
+    pub(super) is_get: bool,
+    pub(super) found: Option<(Delivered, Bytes)>,
+    pub(super) delivered: Arc<AtomicU64>,
+}
+
+impl work::Sink for Outlet {
+    type Content = StoredMessage;
+
+    fn deliver(
+        &mut self,
+        Receipt { index, attempt, is_redelivery }: Receipt,
+        StoredMessage { payload, .. }: StoredMessage,
+    ) {
+        self.delivered.fetch_add(1, Relaxed);
+        let count = if self.shows_count { attempt - 1 } else { 0 };
+        let delivered = Delivered { index, redelivered: is_redelivery, count };
+        if self.is_get {
+            self.found = Some((delivered, payload));
+        } else {
+            (self.notices)(Notice::Deliver(self.id, delivered), payload);
+        }
+    }
+
+    fn end(&mut self, stats: &work::Stats, read_error: Option<&str>) {
+        let (delivered, payload) = self.found.take().unzip();
+        let answer =
+            read_error.map_or(Ok((counts(stats), delivered)), |it| Err(QueueError::Refused(it.to_owned())));
+        (self.notices)(Notice::Answer(self.id, answer), payload.unwrap_or_default());
+    }
+}
+
+/// Applies a credit or a settlement.
+pub(super) fn apply(engine: &mut Engine, link: u64, command: &Command) {
+    match *command {
+        Command::Credit { consumer, messages, bytes } => {
+            engine.consumers.credit((link, consumer), messages, bytes)
+        }
+        Command::Settle(index, outcome) => {
+            let outcome = match outcome {
+                Outcome::Ack => work::Outcome::Ack,
+                Outcome::Reject => work::Outcome::Reject,
+                Outcome::Requeue => work::Outcome::Release(None),
+                Outcome::Unsent => work::Outcome::Unsent,
+                Outcome::Interrupted => work::Outcome::Interrupted,
+            };
+            engine.settle(index, Claim::Holder(link), outcome);
+        }
+        _ => {}
+    }
+}
+
+pub(super) fn requeue_all(engine: &mut Engine, link: u64) {
+    for (index, _) in engine.held_by(link) {
+        engine.settle(index, Claim::Holder(link), work::Outcome::Interrupted);
+    }
+}

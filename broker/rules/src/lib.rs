@@ -1,0 +1,42 @@
+//! The decisions that topics and sessions apply. This crate starts no task and reads no ledger.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `config`, `policies` | the broker's settings; the policies in effect on a topic |
+//! | `quota` | limits that topics share |
+//! | `retention`, `compaction` | the planner of TTLs and backlog quotas; the messages that a compaction keeps |
+//! | `transaction`, `replication` | the state machines of transactions and of replicated subscriptions |
+//! | `filter` | the language of filters and selectors |
+//! | `format`, `stored_message` | the trait through which entries are parsed; the single messages of work queues |
+//! | `client`, `error`, `reply`, `bounds` | the arguments and results of requests |
+//! | `meter`, `counter`, `message_estimate` | rates and counts |
+
+pub mod bounds;
+mod client;
+pub mod compaction;
+pub mod config;
+mod counter;
+mod error;
+mod escaped_names;
+pub mod filter;
+pub mod format;
+pub mod injected_bugs;
+pub mod iso_time;
+mod message_estimate;
+pub mod meter;
+pub mod policies;
+pub mod quota;
+pub mod replication;
+mod reply;
+pub mod retention;
+pub mod stored_message;
+pub mod transaction;
+
+pub use bounds::Bounds;
+pub use client::{BrokerClient, Client};
+pub use config::{Config, ENTRY_OVERHEAD_MAX, MetricsLevel, OutOfRange, SERVER_VERSION};
+pub use counter::Counter;
+pub use error::TopicError;
+pub use escaped_names::escaped_topic;
+pub use message_estimate::MessageEstimate;
+pub use reply::Reply;

@@ -1,0 +1,28 @@
+//! Loads topics on first use, and keeps track of those that are not loaded.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `start`, `deps` | builds the table of topics from a broker's dependencies |
+//! | `topics` | that table |
+//! | `bundles`, `cursor_logs`, `storage`, `object_class` | the things that a load needs |
+//! | `metadata_changes`, `sweep` | lost bundles, changed policies and deleted namespaces |
+//! | `survey`, `unloaded_topics` | the size, backlog and deadlines of topics that are not loaded |
+//! | `transaction_router`, `membership` | requests about transactions; the running brokers |
+
+pub mod bundles;
+mod cursor_logs;
+mod deps;
+mod membership;
+mod metadata_changes;
+mod object_class;
+mod start;
+pub mod storage;
+pub mod survey;
+pub mod sweep;
+mod topics;
+pub mod transaction_router;
+pub mod unloaded_topics;
+
+pub use deps::{Deps, IsDiskFull, LowestEntryLimit, Plugins};
+pub use start::{Started, start};
+pub use topics::Topics;

@@ -1,0 +1,67 @@
+"""A Pulsar producer's delivery time holds for the work queues that read the log themselves."""
+
+import time
+from contextlib import closing
+
+import pulsar
+import pytest
+
+from e2e.amqp.clients import Amqp
+from e2e.kafka.clients import Kafka, acquire, unique
+from harness.names import TOPICS
+
+HOUR = 3600
+
+
+def send(server, topic, **delays):
+    """Sends each name as a message with its delay in seconds. Returns the time from which the delays count."""
+    with closing(pulsar.Client(server.url)) as client:
+        producer = client.create_producer(topic, batching_enabled=False)
+        now = int(time.time())
+        for body, seconds in delays.items():
+            producer.send(body.encode(), deliver_at=(now + seconds) * 1000 if seconds else None)
+    return now
+
+
+@pytest.fixture
+def channel(server):
+    with Amqp(server.address_of("amqp")) as amqp:
+        yield amqp.channel()
+
+
+def test_an_amqp_queue_waits_also_after_a_reload(server, channel):
+    queue = channel.queue()
+    start = send(server, queue, late=HOUR, now=0, soon=3)
+    assert channel.get(queue, auto_ack=True).body == b"now"
+    channel.depth(queue)
+    server.rest("PUT", f"{TOPICS}/{queue}/unload")
+    channel.consume(queue)
+    [delivery] = channel.receive(1)
+    assert time.time() >= start + 3
+    assert (delivery.body, delivery.method.redelivered) == (b"soon", False)
+    assert channel.depth(queue) == 0
+
+
+def test_a_purge_removes_delayed_messages(server, channel):
+    queue = channel.queue()
+    send(server, queue, late=HOUR, held=0)
+    held = channel.get(queue)
+    channel.queue_purge(queue)
+    assert held.body == b"held"
+    assert [it["msgBacklog"] for it in server.rest("GET", f"{TOPICS}/{queue}/stats")["subscriptions"].values()] == [1]
+
+
+def test_the_policy_turns_delays_off(server, channel):
+    queue = channel.queue()
+    server.rest("POST", f"{TOPICS}/{queue}/delayedDelivery", {"active": False, "tickTime": 1000})
+    send(server, queue, late=HOUR)
+    assert channel.get(queue).body == b"late"
+
+
+def test_a_share_group_waits(server):
+    with Kafka(server.address_of("kafka")) as kafka:
+        topic = kafka.topic()
+        member = kafka.share_member(kafka.configure_group(unique("group"), share_auto_offset_reset="earliest"), topic)
+        start = send(server, topic, late=HOUR, now=0, soon=3)
+        assert [(it.value(), it.delivery_count()) for it in acquire(member, 2)] == [(b"now", 1), (b"soon", 1)]
+        assert time.time() >= start + 3
