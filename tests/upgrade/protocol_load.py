@@ -229,7 +229,7 @@ class Worker(threading.Thread):
 
 
 class ProtocolLoad(ExitStack):
-    """Runs until the `with` block ends. """
+    """Runs until the `with` block ends."""
 
     def __init__(self, nodes: Cluster) -> None:
         super().__init__()

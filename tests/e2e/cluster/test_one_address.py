@@ -6,7 +6,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pulsar
-import pytest
 
 from harness.cluster import BROKERS, Broker, Cluster
 from harness.presets import variables

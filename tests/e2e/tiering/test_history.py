@@ -14,7 +14,7 @@ from harness.rest import call, get_text, request
 from harness.server import Server
 from harness.waiting import TIMEOUT_S, wait_until
 
-from .history import NAMESPACE, History, fsck, history_cluster, offline, stored
+from .history import NAMESPACE, History, fsck, history_cluster, stored
 from .tiered import has_archive
 
 COUNT = 260
