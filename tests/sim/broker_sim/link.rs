@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use futures::future::{join, ready};
 use geminga_broker_cluster::placement::requests::Request as Control;
 use geminga_broker_gateway::Core;
-use geminga_broker_rpc::{CallError, PeerLink, PeerStream, Service, StreamTransport, Transfer};
+use geminga_broker_rpc::{CallError, PeerLink, PeerStream, Service, StreamTransport, Transfer, decode_call};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -94,7 +94,7 @@ impl PeerLink for Link {
 }
 
 impl StreamTransport for Link {
-    fn open<'a>(&'a self, service: Service, address: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
+    fn open<'a>(&'a self, _: Service, address: &'a str, header: Bytes) -> Transfer<'a, PeerStream> {
         Box::pin(async move {
             let accepted =
                 self.request(address, CONNECT_TIMEOUT, None).send(accept(address.to_owned()).boxed()).await;

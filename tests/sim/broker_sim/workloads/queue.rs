@@ -10,7 +10,6 @@ use crate::sim::{Seen, below, check, count, counted, is_healed, note, one_in, pa
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
-use geminga_bookie_client::entry::Kind;
 use geminga_broker_amqp::from_record;
 use geminga_broker_amqp::queue::*;
 use geminga_broker_rules::format::Record;
