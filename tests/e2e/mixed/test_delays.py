@@ -1,19 +1,21 @@
 """A Pulsar producer's delivery time holds for the work queues that read the log themselves."""
 
 import time
+from collections.abc import Iterator
 from contextlib import closing
 
 import pulsar
 import pytest
 
-from e2e.amqp.clients import Amqp
+from e2e.amqp.clients import Amqp, Channel
 from e2e.kafka.clients import Kafka, acquire, unique
 from harness.names import TOPICS
+from harness.server import Server
 
 HOUR = 3600
 
 
-def send(server, topic, **delays):
+def send(server: Server, topic: str, **delays: int) -> int:
     """Sends each name as a message with its delay in seconds. Returns the time from which the delays count."""
     with closing(pulsar.Client(server.url)) as client:
         producer = client.create_producer(topic, batching_enabled=False)
@@ -24,12 +26,12 @@ def send(server, topic, **delays):
 
 
 @pytest.fixture
-def channel(server):
+def channel(server: Server) -> Iterator[Channel]:
     with Amqp(server.address_of("amqp")) as amqp:
         yield amqp.channel()
 
 
-def test_an_amqp_queue_waits_also_after_a_reload(server, channel):
+def test_an_amqp_queue_waits_also_after_a_reload(server: Server, channel: Channel) -> None:
     queue = channel.queue()
     start = send(server, queue, late=HOUR, now=0, soon=3)
     assert channel.get(queue, auto_ack=True).body == b"now"
@@ -42,7 +44,7 @@ def test_an_amqp_queue_waits_also_after_a_reload(server, channel):
     assert channel.depth(queue) == 0
 
 
-def test_a_purge_removes_delayed_messages(server, channel):
+def test_a_purge_removes_delayed_messages(server: Server, channel: Channel) -> None:
     queue = channel.queue()
     send(server, queue, late=HOUR, held=0)
     held = channel.get(queue)
@@ -51,14 +53,14 @@ def test_a_purge_removes_delayed_messages(server, channel):
     assert [it["msgBacklog"] for it in server.rest("GET", f"{TOPICS}/{queue}/stats")["subscriptions"].values()] == [1]
 
 
-def test_the_policy_turns_delays_off(server, channel):
+def test_the_policy_turns_delays_off(server: Server, channel: Channel) -> None:
     queue = channel.queue()
     server.rest("POST", f"{TOPICS}/{queue}/delayedDelivery", {"active": False, "tickTime": 1000})
     send(server, queue, late=HOUR)
     assert channel.get(queue).body == b"late"
 
 
-def test_a_share_group_waits(server):
+def test_a_share_group_waits(server: Server) -> None:
     with Kafka(server.address_of("kafka")) as kafka:
         topic = kafka.topic()
         member = kafka.share_member(kafka.configure_group(unique("group"), share_auto_offset_reset="earliest"), topic)
