@@ -11,7 +11,8 @@ use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::metadata::{MetadataStore, list_all};
 use geminga_common::tasks::TaskGroup;
 
-const PING: &[u8] = b"\"Ping\"";
+/// A call's frame: a header of the kind `Control`, the message `Ping`, and an empty payload.
+const PING: &[u8] = b"\x0a\x04\x0a\x02\x0a\x00\x12\x02\x0a\x00\x1a\x00";
 
 async fn link_with_secret_of(store: &dyn MetadataStore) -> Result<Link> {
     let secret = Secret::load(store, &Keys::new("local")).await?;

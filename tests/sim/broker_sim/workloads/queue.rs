@@ -197,11 +197,12 @@ pub(super) async fn run() {
     }
 }
 
+/// The body is decimal, because a Pulsar subscription reads it too.
 fn encode(number: u64) -> Bytes {
-    from_record(&Record { value: Some(&number.to_be_bytes()), ..Record::default() }, 0)
+    from_record(&Record { value: Some(format!("{number:08}").as_bytes()), ..Record::default() }, 0)
 }
 
 /// The body ends the entry.
 fn decode(payload: &Bytes) -> u64 {
-    u64::from_be_bytes(*payload.last_chunk().unwrap())
+    super::number(payload.last_chunk::<8>().unwrap())
 }

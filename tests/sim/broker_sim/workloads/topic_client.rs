@@ -39,7 +39,7 @@ pub(super) fn encode(producer: &str, number: u64, transaction: Option<Transactio
     entry.freeze()
 }
 
-pub(super) fn decode(entry: &Bytes) -> u64 {
+fn decode(entry: &Bytes) -> u64 {
     number(parse_payload(entry.clone()).unwrap().payload())
 }
 
