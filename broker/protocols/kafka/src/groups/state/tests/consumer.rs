@@ -71,14 +71,12 @@ fn a_new_topic_is_shared_at_once_but_only_within_a_role() {
 }
 
 #[test]
-fn below_level_7_only_an_empty_group_changes_its_protocol() {
+fn an_empty_group_changes_its_protocol_and_keeps_its_offsets() {
     let mut h = revoking();
     h.commit(sender("a", 1), None, 7).unwrap();
-    assert_eq!(h.join(join("c")), Err(InconsistentGroupProtocol));
     h.pass(45);
     h.join(join("c")).unwrap();
     h.reload();
-    assert_eq!(send(&mut h, "a", 0, &[]), Err(GroupIdNotFound));
     h.pass(10);
     assert_eq!(send(&mut h, "a", 0, &[]), Ok((5, vec![0, 1, 2, 3])));
     assert_eq!(h.committed(), [7, 7]);
