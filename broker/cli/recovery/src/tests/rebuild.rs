@@ -3,6 +3,7 @@
 use super::*;
 use crate::rebuild::{Finding, Options, Plan, RebuildError, Target, apply, plan};
 use geminga_common::error::Coded as _;
+use geminga_common::metadata::cluster_level;
 use geminga_common::metadata::list_all;
 use geminga_offload::blob::BlobStore;
 use geminga_offload::blob::sim::{Faults, SimBlobs};
@@ -280,6 +281,7 @@ async fn an_existing_topic_is_unchanged_and_adoption_needs_the_bucket_identity()
     let old = OffloadRig::new();
     let blobs = left(&old, 2).await;
     let new = fresh(&old);
+    cluster_level::initialize(&*new.rig.meta, &new.rig.deps.keys).await.unwrap();
     // A topic with the same name and id already exists, with other messages.
     let mut owner = new.rig.open().await;
     owner.append(100..105).await;
