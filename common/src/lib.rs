@@ -18,6 +18,7 @@
 //! | [`checksum`] | CRC32C over several slices |
 //! | [`listener`], [`connections`] | listening ports with optional TLS; their connection limits |
 //! | [`open_connection`], [`byte_meter`] | the client of a connection, for administrators; its bytes |
+//! | [`framed`] | the buffers of a client connection, and the memory limit of incomplete frames |
 //! | [`spoken`] | recognises a client's protocol by its first bytes |
 //! | [`http`] | an HTTP server with a connection limit and a header read timeout |
 //! | [`tls`] | TLS for listeners and outgoing connections; certificate generation |
@@ -42,6 +43,7 @@ pub mod connections;
 pub mod copies;
 pub mod disk;
 pub mod error;
+pub mod framed;
 pub mod http;
 pub mod ids;
 pub mod keyed_lock;

@@ -1,5 +1,6 @@
 //! The services that all sessions of a broker share.
 
+use geminga_common::framed::ReceiveBudget;
 use crate::bridge::Bridge;
 use crate::cluster::Cluster;
 use crate::groups::GroupSource;
@@ -26,6 +27,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+/// Holds two of Kafka's largest requests.
+const RECEIVE_RESERVE_MIN: usize = 256 << 20;
+
 /// The core of a broker. Its public methods give no access to topics; open a [`crate::Session`] for that.
 pub struct Core {
     pub(crate) topics: Arc<Topics>,
@@ -45,6 +49,7 @@ pub struct Core {
     inventory: Inventory,
     bridge: Bridge,
     size_limits: SizeLimits,
+receive_budget: Arc<ReceiveBudget>,
     metadata_file: Option<PathBuf>,
     tenant_pool: TenantPool,
 }
@@ -97,7 +102,8 @@ impl Core {
             peers,
             is_disk_full: deps.full,
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
-            metadata_file: deps.metadata_file,
+            receive_budget: ReceiveBudget::new(config.publish_budget.0 as usize, RECEIVE_RESERVE_MIN.max(4 * config.max_entry()), deps.clock.clone()),
+metadata_file: deps.metadata_file,
             tenant_pool,
         });
         Ok((core, internals))
@@ -283,4 +289,8 @@ impl Core {
     pub fn size_limits(&self) -> &SizeLimits {
         &self.size_limits
     }
+
+/// The memory for the partly received frames of all protocols.
+#[must_use]
+pub fn receive_budget(&self) -> &Arc<ReceiveBudget> { &self.receive_budget }
 }

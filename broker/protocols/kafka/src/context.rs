@@ -36,8 +36,6 @@ pub(crate) struct Ports {
     /// The namespace of clients that name none.
     pub(crate) namespace: NamespaceName,
     pub(crate) topic_changes: Box<dyn TopicChanges>,
-    /// The memory of partly received frames, beyond the size of one message each.
-    pub(crate) large_frames: Budget,
     pub(crate) client_rates: Rates,
     pub(crate) share_groups: ShareGroups,
     pub(crate) metrics: Arc<Metrics>,

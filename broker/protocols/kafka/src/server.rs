@@ -100,13 +100,11 @@ impl KafkaServer {
     ) -> Arc<Ports> {
         let listeners = named.iter().map(|it| (it.name.clone(), it.advertised.clone())).collect();
         let nodes = Nodes::join(&self.shared.core, endpoints, listeners).await;
-        let large_frames = Budget::new(2 * frame_max(self.shared.core.config()) as u64);
         let metrics = Metrics::new(APIS.iter().map(|api| api.key).collect());
         Arc::new(Ports {
             nodes,
             namespace,
             topic_changes,
-            large_frames,
             client_rates: Default::default(),
             share_groups: Default::default(),
             metrics,

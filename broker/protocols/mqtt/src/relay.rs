@@ -61,7 +61,7 @@ pub(crate) async fn run(
     login_lost: impl Future<Output = Reason>,
 ) {
     let connect = &applicant.connect;
-    owner.reader.allow(usize::MAX, None);
+    owner.reader.allow(usize::MAX);
     let mut has_connack = false;
     let reason = tokio::select! {
         Err(reason) = copy_to_owner(&mut client.reader, &owner.output, connect) => reason,

@@ -10,7 +10,7 @@ use crate::context::{Context, End};
 use crate::input::Input;
 use crate::keepalive::{Keepalive, Verdict};
 use crate::outbox::UNREAD_MAX;
-use crate::partial_frames::{PartialFrame, PartialFrameBudget};
+use geminga_common::framed::PartialFrame;
 use crate::peer::Peer;
 use crate::relay::{Origin, Relay};
 use crate::send::SendBuffer;
@@ -51,22 +51,18 @@ pub(crate) struct Shared {
     catch_up: LowPriorityPool,
     /// `None` in a standalone server, which ignores `proxy_to_broker_url`.
     relay: Option<Relay>,
-    partial_frames: Arc<PartialFrameBudget>,
     violation_log: LogLimiter,
-    too_slow_log: LogLimiter,
     relay_log: LogLimiter,
 }
 
 impl Shared {
     pub(crate) fn new(core: Arc<Core>, catch_up: LowPriorityPool, relay: Option<Relay>) -> Self {
-        let partial_frames = PartialFrameBudget::new(core.config().publish_budget.0);
+        
         Self {
             core,
             catch_up,
             relay,
-            partial_frames,
             violation_log: LogLimiter::default(),
-            too_slow_log: LogLimiter::default(),
             relay_log: LogLimiter::default(),
         }
     }
@@ -87,11 +83,7 @@ impl Shared {
                 "closed a connection for invalid data. Check that the client speaks the Pulsar protocol, and uses TLS only on the TLS port."
             );
         }
-        if matches!(end, End::TooSlow)
-            && let Some(suppressed) = self.too_slow_log.admit(now)
-        {
-            tracing::warn!(%address, suppressed, "closed a connection: {end}");
-        }
+        
     }
 }
 
@@ -123,7 +115,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
             listed: permit.connection().clone(),
         },
         input: Input::new(),
-        partial_frame: PartialFrame::new(shared.partial_frames.clone()),
+        partial_frame: core.receive_budget().connection(&address.to_string(), core.config().max_message() + FRAME_SLACK),
         sends: SendBuffer::default(),
         permit,
         origin,
@@ -194,36 +186,26 @@ impl Connection<'_> {
         let mut handshake_timeout = std::pin::pin!(tokio::time::sleep(core.config().handshake_timeout()));
         loop {
             let length = frame::needed(self.input.unparsed());
-            let now = core.clock().mono();
             let backlog = peer.outbox.wait_if_above(UNREAD_MAX);
             let reading = backlog.is_none();
             peer.set_held_back(false);
-            let check_again = if reading {
-                let Ok(after) = self.partial_frame.check(self.input.unparsed().len(), length, now) else {
-                    return End::TooSlow;
-                };
-                after
-            } else {
-                self.partial_frame.suspend();
-                None
-            };
             tokio::select! {
                 biased;
                 () = peer.closing().cancelled() => return End::ClosedByBroker,
                 _ = OptionFuture::from(backlog), if !reading => {}
                 () = &mut handshake_timeout, if peer.handshake().is_none() => return End::NoConnect,
                 () = self.permit.evicted(), if peer.handshake().is_none() => return End::Evicted,
-                () = tokio::time::sleep(check_again.unwrap_or_default()), if check_again.is_some() => {}
-                read = self.input.read(socket), if reading => match read {
-                    Ok(0) => return End::ClosedByPeer,
-                    Ok(bytes) => {
+                read = self.partial_frame.read(length, self.input.read(socket)), if reading => match read {
+                    Ok(Ok(0)) => return End::ClosedByPeer,
+                    Ok(Ok(bytes)) => {
                         let unparsed = self.input.unparsed();
                         self.cx.listed.meter.received(&unparsed[unparsed.len() - bytes..]);
                         if let Err(end) = self.handle_read().await {
                             return end;
                         }
                     }
-                    Err(error) => return End::Io(error),
+                    Ok(Err(error)) => return End::Io(error),
+                    Err(refusal) => return End::Refused(refusal),
                 },
                 _ = ticks.tick() => match keepalive.check(peer.take_active(), peer.outbox.written(), reading) {
                     Verdict::Alive => {}

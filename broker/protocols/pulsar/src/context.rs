@@ -1,5 +1,6 @@
 //! What command handlers work with, and the reasons for which a connection ends.
 
+use geminga_common::framed::Refusal;
 use crate::peer::Peer;
 use crate::relay::{RelayError, Upstream};
 use geminga_broker_auth::AuthError;
@@ -80,10 +81,8 @@ pub(crate) enum End {
     NotRelayed(#[from] RelayError),
     #[error("the client did not answer a keep-alive PING")]
     Silent,
-    #[error(
-        "the client sent a large message at less than 64 KiB/s while incomplete messages of all clients exceeded broker.publish_budget"
-    )]
-    TooSlow,
+    #[error(transparent)]
+Refused(Refusal),
 }
 
 /// Converts the value of a protobuf enum field. An unknown value is refused instead of being read as the default.

@@ -7,7 +7,7 @@
 //! | `handshake`, `access` | CONNECT; expiry of credentials and revoked grants on an open connection |
 //! | `relay` | a connection whose CONNECT names another broker |
 //! | `input` | its read buffers |
-//! | `keepalive`, `partial_frames`, `read_ahead` | pure decisions of that loop |
+//! | `keepalive`, `read_ahead` | pure decisions of that loop |
 //! | `commands`, `context` | routes a command to its handler |
 //! | `send`, `rejection` | SEND, and the answer to a rejected one |
 //! | `produce`, `consume`, `lookup`, `schemas`, `topic_watchers`, `transactions` | the other handlers |
@@ -33,7 +33,6 @@ mod input;
 mod keepalive;
 mod lookup;
 mod outbox;
-mod partial_frames;
 mod peer;
 mod produce;
 mod producer_sink;

@@ -1,9 +1,9 @@
 //! The bytes that wait to be written to one client. Any task may add frames; one writer task takes them.
 //!
-//! Small frames are encoded into one growing buffer. A payload of 4 KiB or more is queued as a slice, so that it
-//! reaches the socket without a copy. The queue has no limit of its own: consumers wait in the [`WriteScheduler`], and
-//! the connection stops reading requests while too many responses are unread.
+//! The queue has no limit of its own: consumers wait in the [`WriteScheduler`], and the connection stops reading requests
+//! while too many responses are unread.
 
+use geminga_common::framed::Output;
 use crate::write_scheduler::{Reservation, WRITABLE_BYTES, WriteScheduler};
 use bytes::{Bytes, BytesMut};
 use geminga_broker_topic::{Wake, WriteGrant};
@@ -13,16 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{Notify, oneshot};
 
-/// Payloads from this size on are queued as slices. Smaller ones are cheaper to copy than to write separately.
-const SLICE_MIN: usize = 4096;
 /// When more than this many bytes wait to be written to a client, the broker stops reading its requests.
 pub(crate) const UNREAD_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Default)]
 struct Queue {
-    slices: VecDeque<Bytes>,
-    tail: BytesMut,
-    bytes: usize,
+    frames: Output,
     catching_up: bool,
     /// The total number of bytes that the connection's writer task has taken from this queue.
     taken: u64,
@@ -36,8 +32,7 @@ struct Queue {
 /// The queued frames that the connection's writer task takes at once to write to the socket.
 #[derive(Default)]
 pub(crate) struct Batch {
-    pub(crate) slices: VecDeque<Bytes>,
-    pub(crate) bytes: usize,
+    pub(crate) frames: Output,
     /// Whether the frames include entries of closed ledgers, which means that a consumer is behind.
     pub(crate) catching_up: bool,
 }
@@ -46,7 +41,7 @@ pub(crate) struct Batch {
 pub(crate) struct Outbox {
     queue: Mutex<Queue>,
     filled: Notify,
-    /// A copy of `Queue::bytes` that can be read without the lock.
+    /// The length of `Queue::frames`, which can be read without the lock.
     queued: AtomicUsize,
     /// The total number of bytes that the socket has accepted.
     pub(crate) written: Arc<AtomicU64>,
@@ -87,7 +82,7 @@ impl Outbox {
     /// Locks the outgoing queue for adding frames. Drop the returned guard soon.
     pub(crate) fn push(&self) -> Push<'_> {
         let queue = self.queue.lock();
-        Push { was_empty: queue.bytes == 0, queue, outbox: self }
+        Push { was_empty: queue.frames.is_empty(), queue, outbox: self }
     }
 
     /// Queues one small frame.
@@ -99,7 +94,7 @@ impl Outbox {
     /// it.
     pub(crate) fn is_writable_or_wait(&self, bytes: usize, wake: &dyn Fn() -> Wake) -> bool {
         let mut queue = self.queue.lock();
-        let is_full = !queue.closed && (queue.bytes >= WRITABLE_BYTES || queue.scheduler.has_writers());
+        let is_full = !queue.closed && (queue.frames.len() >= WRITABLE_BYTES || queue.scheduler.has_writers());
         if is_full {
             queue.scheduler.enqueue(Reservation { bytes, for_read: false }, wake());
         }
@@ -115,7 +110,7 @@ impl Outbox {
         loop {
             let next = {
                 let mut queue = self.queue.lock();
-                let bytes = queue.bytes;
+                let bytes = queue.frames.len();
                 let closed = queue.closed;
                 queue.scheduler.next(bytes, closed)
             };
@@ -135,13 +130,13 @@ impl Outbox {
     /// The value that [`Self::written`] will have once everything queued so far is written.
     pub(crate) fn end(&self) -> u64 {
         let queue = self.queue.lock();
-        queue.taken + queue.bytes as u64
+        queue.taken + queue.frames.len() as u64
     }
 
     /// If more than `bytes` are queued, returns a future that ends when the writer takes them or the connection closes.
     pub(crate) fn wait_if_above(&self, bytes: usize) -> Option<oneshot::Receiver<()>> {
         let mut queue = self.queue.lock();
-        if queue.bytes <= bytes || queue.closed {
+        if queue.frames.len() <= bytes || queue.closed {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
@@ -165,9 +160,7 @@ impl Outbox {
         {
             let mut queue = self.queue.lock();
             queue.closed = true;
-            queue.slices.clear();
-            queue.tail = BytesMut::new();
-            queue.bytes = 0;
+            queue.frames = Output::default();
             self.queued.store(0, Ordering::Relaxed);
         }
         self.finish();
@@ -182,14 +175,10 @@ impl Outbox {
         let has_waiting_consumers = loop {
             {
                 let mut queue = self.queue.lock();
-                if queue.bytes > 0 {
-                    std::mem::swap(&mut queue.slices, &mut batch.slices);
-                    if !queue.tail.is_empty() {
-                        batch.slices.push_back(queue.tail.split().freeze());
-                    }
-                    batch.bytes = std::mem::take(&mut queue.bytes);
+                if !queue.frames.is_empty() {
+                    batch.frames.append(&mut queue.frames);
                     batch.catching_up = std::mem::take(&mut queue.catching_up);
-                    queue.taken += batch.bytes as u64;
+                    queue.taken += batch.frames.len() as u64;
                     self.queued.store(0, Ordering::Relaxed);
                     queue.drain_waiters.clear();
                     break !queue.scheduler.is_empty();
@@ -210,12 +199,7 @@ impl Outbox {
 impl Push<'_> {
     /// Queues one small frame.
     pub(crate) fn frame(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        if self.queue.closed {
-            return;
-        }
-        let before = self.queue.tail.len();
-        encode(&mut self.queue.tail);
-        self.queue.bytes += self.queue.tail.len() - before;
+        if !self.queue.closed { encode(self.queue.frames.tail()); }
     }
 
     /// Notes that the queue contains entries of closed ledgers.
@@ -225,26 +209,14 @@ impl Push<'_> {
 
     /// Queues a frame that consists of an encoded head and a stored payload.
     pub(crate) fn frame_with_body(&mut self, encode_head: impl FnOnce(&mut BytesMut), body: &Bytes) {
-        if self.queue.closed {
-            return;
-        }
-        self.frame(encode_head);
-        if body.len() < SLICE_MIN {
-            geminga_common::copies::note(body.len());
-            self.queue.tail.extend_from_slice(body);
-        } else {
-            let head = self.queue.tail.split().freeze();
-            self.queue.slices.push_back(head);
-            self.queue.slices.push_back(body.clone());
-        }
-        self.queue.bytes += body.len();
+        if !self.queue.closed { encode_head(self.queue.frames.tail()); self.queue.frames.push(body); }
     }
 }
 
 impl Drop for Push<'_> {
     fn drop(&mut self) {
-        self.outbox.queued.store(self.queue.bytes, Ordering::Relaxed);
-        if self.was_empty && self.queue.bytes > 0 {
+        self.outbox.queued.store(self.queue.frames.len(), Ordering::Relaxed);
+        if self.was_empty && !self.queue.frames.is_empty() {
             self.outbox.filled.notify_one();
         }
     }

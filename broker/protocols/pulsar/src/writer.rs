@@ -9,6 +9,7 @@
 //! TLS connections never use the pool: their reader shares a lock with the writer, and would block its thread
 //! for as long as a preempted pool thread holds that lock.
 
+use std::future::poll_fn;
 use crate::outbox::Batch;
 use crate::peer::{Peer, ProducerSlot};
 use bytes::Buf as _;
@@ -22,8 +23,6 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
-/// Most slices handed to one vectored write.
-const SLICES_MAX: usize = 64;
 
 /// The most bytes in one write. The task yields after each write.
 const WRITE_MAX: usize = 256 << 10;
@@ -62,8 +61,8 @@ pub(crate) async fn drain(
     let is_plain = matches!(socket, WriteHalf::Plain(_));
     let mut writer = Writer { socket, meter, batch: Batch::default(), written: outbox.written.clone() };
     while outbox.take(&mut writer.batch).await {
-        let Batch { bytes, catching_up, .. } = writer.batch;
-        if is_plain && catching_up && bytes >= POOL_BATCH_MIN && !publishes(peer) {
+        let Batch { frames, catching_up } = &writer.batch;
+if is_plain && *catching_up && frames.len() >= POOL_BATCH_MIN && !publishes(peer) {
             match catch_up.run(writer.write_for(POOL_TIMEOUT, POOL_WRITE_MAX)).await {
                 Ok(Ok(begun)) => writer = begun,
                 Ok(Err(_)) | Err(_) => {
@@ -98,42 +97,15 @@ impl Writer {
     }
 
     /// Writes the whole batch, at most `write_max` bytes at a time. If it is cancelled, the batch holds the rest.
-    async fn write_all(&mut self, write_max: usize) -> std::io::Result<()> {
-        let slices = &mut self.batch.slices;
-        while !slices.is_empty() {
-            let mut written = {
-                let mut vector = [IoSlice::new(&[]); SLICES_MAX];
-                let mut count = 0;
-                let mut left = write_max;
-                for (slot, bytes) in vector.iter_mut().zip(slices.iter()) {
-                    *slot = IoSlice::new(&bytes[..bytes.len().min(left)]);
-                    left -= slot.len();
-                    count += 1;
-                    if left == 0 {
-                        break;
-                    }
-                }
-                self.socket.write_vectored(&vector[..count]).await?
-            };
-            if written == 0 {
-                return Err(std::io::ErrorKind::WriteZero.into());
-            }
-            self.meter.sent(written);
-            self.written.fetch_add(written as u64, Ordering::Relaxed);
-            while let Some(front) = slices.front_mut() {
-                if written < front.len() {
-                    front.advance(written);
-                    break;
-                }
-                written -= front.len();
-                slices.pop_front();
-            }
-            if !slices.is_empty() {
-                tokio::task::yield_now().await;
-            }
-        }
-        self.socket.flush().await
-    }
+async fn write_all(&mut self, write_max: usize) -> std::io::Result<()> {
+let frames = &mut self.batch.frames;
+while !frames.is_flushed() {
+let written = poll_fn(|task| frames.poll_write(task, &mut self.socket, write_max)).await?;
+self.meter.sent(written);
+self.written.fetch_add(written as u64, Ordering::Relaxed);
+if !frames.is_empty() { tokio::task::yield_now().await; }
+}
+Ok(()) }
 }
 
 #[cfg(test)]
@@ -267,8 +239,8 @@ mod tests {
     async fn the_rest_of_a_timed_out_batch_is_written_in_order() {
         let (socket, client) = connected().await;
         let batch: Vec<u8> = (0..8_000_000u32).map(|n| (n / 1000) as u8).collect();
-        let slices = batch.chunks(10_000).map(Bytes::copy_from_slice).collect();
-        let batch_of = Batch { slices, bytes: batch.len(), catching_up: true };
+        let mut batch_of = Batch::default();
+for chunk in batch.chunks(10_000) { batch_of.frames.push(&Bytes::copy_from_slice(chunk)); }
         let writer = Writer { socket, meter: Meter::default(), batch: batch_of, written: Arc::default() };
         // The client is not reading yet.
         let mut writer = writer.write_for(Duration::from_millis(20), POOL_WRITE_MAX).await.unwrap();

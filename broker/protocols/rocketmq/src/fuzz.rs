@@ -18,7 +18,7 @@ pub fn run(mut bytes: &[u8]) {
         let sent =
             Sent { properties, flag: 0, system_flags, born_ms: 0, born_address: "", reconsumed: 0, body };
         let _may_fail = (from_batch(&sent, BYTES_MAX), sent.to_stored(BYTES_MAX));
-        let mut frame = Vec::new();
+        let mut frame = bytes::BytesMut::new();
         command.encode_head(&mut frame);
         frame.extend(&command.body);
         // Every frame that is sent has the version of this server.

@@ -1,5 +1,6 @@
 //! Assembles a published message from its method, header and body frames, directly in its stored form.
 
+use geminga_common::framed::UNCOUNTED_MAX;
 use super::context::Context;
 use crate::entry::Message;
 use crate::error::{Exception, ReplyCode};
@@ -29,7 +30,8 @@ enum Expected {
     Body {
         payload: Vec<u8>,
         size: usize,
-        memory: Permit,
+memory: Permit,
+incomplete: Option<Permit>,
     },
 }
 
@@ -97,14 +99,15 @@ impl Content {
                 cx.buffered.limit()
             ))
         })?;
-        let mut payload = Vec::with_capacity(size.min(FRAME_MAX));
+        let incomplete = if size > UNCOUNTED_MAX { cx.incomplete.try_take(size as u64) } else { None };
+let mut payload = Vec::with_capacity(size.min(FRAME_MAX));
         head.put_head(&mut payload, body_size as usize);
-        self.expected = Expected::Body { payload, size, memory };
+        self.expected = Expected::Body { payload, size, memory, incomplete };
         self.body(&[])
     }
 
     pub(super) fn body(&mut self, part: &[u8]) -> Result<Option<Published>, Exception> {
-        let Expected::Body { mut payload, size, memory } = std::mem::take(&mut self.expected) else {
+        let Expected::Body { mut payload, size, memory, incomplete } = std::mem::take(&mut self.expected) else {
             return Err(ReplyCode::UnexpectedFrame.with("unexpected content body"));
         };
         if payload.len() + part.len() > size {
@@ -115,7 +118,7 @@ impl Content {
         }
         payload.extend_from_slice(part);
         if payload.len() < size {
-            self.expected = Expected::Body { payload, size, memory };
+            self.expected = Expected::Body { payload, size, memory, incomplete };
             return Ok(None);
         }
         Ok(Some(Published {

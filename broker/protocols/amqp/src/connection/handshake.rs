@@ -90,10 +90,10 @@ pub(super) async fn negotiate(
 ) -> Result<Option<Negotiated>, Exception> {
     let expected =
         |method: &str| Err(ReplyCode::CommandInvalid.with(format!("expected connection.{method}")));
-    while reader.input.len() < PROTOCOL_HEADER.len() {
+    while reader.input.bytes.len() < PROTOCOL_HEADER.len() {
         reader.fill().await?;
     }
-    if reader.input.split_to(PROTOCOL_HEADER.len()) != PROTOCOL_HEADER[..] {
+    if reader.input.bytes.split_to(PROTOCOL_HEADER.len()) != PROTOCOL_HEADER[..] {
         writer.out.bytes.extend_from_slice(PROTOCOL_HEADER);
         return Ok(None);
     }

@@ -1,5 +1,6 @@
 //! The bytes that a client has sent.
 
+use geminga_common::framed::{Input, PartialFrame};
 use crate::error::{Exception, ReplyCode};
 use crate::wire::{Frame, Payload};
 use crate::writer::disconnected;
@@ -10,33 +11,36 @@ use geminga_common::byte_meter::Metered;
 use geminga_common::tls::ReadHalf;
 use tokio::io::AsyncReadExt as _;
 
-const READ_MIN: usize = 2 << 10;
 const READ_MAX: usize = 128 << 10;
 
 pub(super) struct Reader {
-    pub(super) input: BytesMut,
+    pub(super) input: Input,
     pub(super) frame_max: usize,
     socket: Metered<ReadHalf>,
-    last_read: usize,
+    partial: PartialFrame,
 }
 
 impl Reader {
-    pub(super) fn new(socket: Metered<ReadHalf>, frame_max: usize) -> Self {
-        Self { input: BytesMut::new(), frame_max, socket, last_read: 0 }
+    pub(super) fn new(socket: Metered<ReadHalf>, frame_max: usize, partial: PartialFrame) -> Self {
+        Self { input: Input::default(), frame_max, socket, partial }
     }
 
-    /// Reads more bytes. The buffer grows only for clients that fill it. Cancel-safe.
-    pub(super) async fn fill(&mut self) -> Result<(), Exception> {
-        self.input.reserve((2 * self.last_read).clamp(READ_MIN, READ_MAX.min(2 * self.frame_max)));
-        let read = self.socket.read_buf(&mut self.input).await;
-        self.last_read = read.ok().filter(|count| *count > 0).ok_or_else(disconnected)?;
-        Ok(())
-    }
+/// Reads more bytes. Cancel-safe.
+pub(super) async fn fill(&mut self) -> Result<(), Exception> { self.fill_messages(0).await }
+
+/// Like [`Self::fill`], while the channels hold `incomplete` bytes for messages that are still arriving.
+pub(super) async fn fill_messages(&mut self, incomplete: usize) -> Result<(), Exception> {
+let read = self.input.read(&mut self.socket, READ_MAX.min(2 * self.frame_max));
+match self.partial.read(incomplete, read).await {
+Ok(Ok(1..)) => Ok(()),
+Ok(_) => Err(disconnected()),
+Err(refusal) => Err(ReplyCode::ConnectionForced.with(refusal.to_string())),
+} }
 
     /// The next method of the class `connection`, or `None` for any other frame but a heartbeat.
     pub(super) async fn next_method(&mut self) -> Result<Option<AMQPMethod>, Exception> {
         loop {
-            let Some(frame) = Frame::first(&self.input, self.frame_max)? else {
+            let Some(frame) = Frame::first(&self.input.bytes, self.frame_max)? else {
                 self.fill().await?;
                 continue;
             };
@@ -48,7 +52,7 @@ impl Reader {
                 Err(error) if error.code == ReplyCode::FrameError => Some(Err(error)),
                 _ => Some(Ok(None)),
             };
-            self.input.advance(frame.size());
+            self.input.bytes.advance(frame.size());
             if let Some(outcome) = outcome {
                 return outcome;
             }

@@ -1,5 +1,6 @@
 //! Admits a client to its virtual host, and runs its event loop.
 
+use crate::publishing::SizeLimit;
 use super::channels::{Channels, OUTPUT_FULL};
 use super::handshake::{LOGIN_FRAME_MAX, Negotiated, negotiate};
 use super::login::Login;
@@ -47,7 +48,8 @@ pub(crate) async fn serve(
     let is_tls = matches!(stream, Stream::Tls(_));
     let (read_half, write_half) = stream.into_split();
     let meter = &permit.connection().meter;
-    let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX);
+    let partial = core.receive_budget().connection(address, SizeLimit::of(core).max());
+let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX, partial);
     let mut writer = Writer::new(meter.clone().wrap(write_half), core.storage_timer());
     let mut method = (0, 0);
     let served: BoxFuture<'_, Result<(), Exception>> = Box::pin(async {
@@ -99,7 +101,7 @@ pub(crate) async fn serve(
         // Closing a socket with unread input would reset it, and the client might lose the last frames.
         writer.flush().await?;
         while reader.fill().await.is_ok() {
-            reader.input.clear();
+            reader.input.bytes.clear();
         }
         writer.shutdown().await
     };
@@ -149,19 +151,20 @@ impl Connection<'_> {
         let mut closed = pin!(listed.closed.wait());
         loop {
             while self.cx.writer.out.bytes.len() < output_max
-                && let Some(frame) = Frame::first(&reader.input, reader.frame_max)?
+                && let Some(frame) = Frame::first(&reader.input.bytes, reader.frame_max)?
             {
                 if self.frame(&frame).await.inspect_err(|_| *self.method = frame.method_id())?.is_break() {
                     return Ok(());
                 }
-                reader.input.advance(frame.size());
+                reader.input.bytes.advance(frame.size());
             }
             // A frame may have waited for long, and no delivery may follow a revocation.
             if self.login.watched.take_change() {
                 self.check_access().await?;
             }
             let may_read = self.cx.writer.out.bytes.len() < output_max;
-            let timeout_at = self.cx.timeout_at;
+            let incomplete = self.cx.incomplete.used() as usize;
+let timeout_at = self.cx.timeout_at;
             let timed_out = async { sleep(timeout_at.saturating_sub(clock.mono())).await };
             let write = poll_fn(|task| {
                 self.channels.poll_queues(&mut self.cx, task)?;
@@ -172,7 +175,7 @@ impl Connection<'_> {
                     written?;
                     silent_ticks *= u8::from(may_read);
                 }
-                read = reader.fill(), if may_read => silent_ticks = read.map(|()| 0)?,
+                read = reader.fill_messages(incomplete), if may_read => silent_ticks = read.map(|()| 0)?,
                 _ = ticks.tick(), if heartbeat.is_some() => silent_ticks += 1,
                 () = self.login.watched.changed() => self.check_access().await?,
                 () = timed_out, if timeout_at != Mono::MAX => {

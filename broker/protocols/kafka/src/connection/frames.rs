@@ -3,6 +3,8 @@
 //! Each frame gets an allocation of exactly its size, because the entry cache keeps slices of it. Memory is reserved
 //! in proportion to the bytes that have arrived, whatever size the frame announces.
 
+use tokio::time::timeout;
+use geminga_common::framed::{self, PartialFrame};
 use super::End;
 use crate::client::Input;
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -12,46 +14,29 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 use tokio_util::sync::CancellationToken;
 
-/// The read buffer starts small, and doubles whenever a read fills it.
-const BUFFER_MIN: usize = 1 << 10;
 const BUFFER_MAX: usize = 64 << 10;
 /// The first allocation for an incomplete frame, and the factor by which it grows.
 const FRAME_START: usize = 64 << 10;
 const FRAME_GROWTH: usize = 4;
-/// Each [`PROGRESS_BYTES`] of an incomplete frame must arrive within this time.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest pause within a frame.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// A produce request that waits less than this is stored even if its client has left.
 const ABANDONED_AFTER: Duration = Duration::from_secs(5);
-const PROGRESS_BYTES: usize = 512 << 10;
 
-pub(super) struct Frames {
-    socket: Input,
-    buffer: Vec<u8>,
-    /// Where the unconsumed bytes of `buffer` start.
-    start: usize,
-    /// The bytes of a frame that do not count against the budget of large frames.
-    uncounted: usize,
-}
+pub(super) struct Frames { socket: Input, input: framed::Input, partial: PartialFrame }
 
 impl Frames {
-    pub(super) fn new(socket: Input, uncounted: usize) -> Self {
-        Self { socket, buffer: Vec::with_capacity(BUFFER_MIN), start: 0, uncounted }
-    }
+pub(super) fn new(socket: Input, partial: PartialFrame) -> Self { Self { socket, input: framed::Input::default(), partial } }
 
     fn buffered(&self) -> &[u8] {
-        &self.buffer[self.start..]
+        &self.input.bytes
     }
 
     /// Reads until `wanted` bytes are buffered, at most [`BUFFER_MAX`]. Cancel-safe.
     async fn fill(&mut self, wanted: usize) -> Result<(), End> {
         while self.buffered().len() < wanted {
-            let filled = self.buffer.len();
-            let capacity = self.buffer.capacity();
-            self.buffer.drain(..std::mem::take(&mut self.start));
-            if filled == capacity && capacity < BUFFER_MAX {
-                self.buffer.reserve_exact(2 * capacity - self.buffer.len());
-            }
-            if self.socket.read_buf(&mut self.buffer).await? == 0 {
+            let reserve_max = BUFFER_MAX - self.buffered().len();
+if self.input.read(&mut self.socket, reserve_max).await? == 0 {
                 return Err(End::ClosedByPeer);
             }
         }
@@ -73,38 +58,27 @@ impl Frames {
     }
 
     /// Reads the frame whose size [`Self::peek`] has returned.
-    pub(super) async fn take(&mut self, size: usize, budget: &Budget) -> Result<Bytes, End> {
+    pub(super) async fn take(&mut self, size: usize) -> Result<Bytes, End> {
         let capacity_after = |received: usize| size.min(FRAME_START.max(FRAME_GROWTH * received));
-        self.start += 4;
+        self.input.bytes.advance(4);
         let received = size.min(self.buffered().len());
         let mut frame = Vec::with_capacity(capacity_after(received));
-        let mut permits = Vec::new();
         frame.extend_from_slice(&self.buffered()[..received]);
-        self.start += received;
+        self.input.bytes.advance(received);
         while frame.len() < size {
             if frame.len() == frame.capacity() {
                 frame.reserve_exact(capacity_after(frame.len()) - frame.len());
             }
-            let step = PROGRESS_BYTES.min(size.min(frame.capacity()) - frame.len());
-            if frame.len() > self.uncounted {
-                // Waiting could deadlock with other incomplete frames. The client reconnects and retries.
-                permits.push(budget.try_take(step as u64).ok_or(End::Memory)?);
-            }
-            let read = tokio::time::timeout(PROGRESS_TIMEOUT, self.read_exactly(&mut frame, step));
-            read.await.map_err(|_| End::Timeout("the rest of a frame"))??;
-        }
+            let received = frame.len();
+let mut space = (&mut frame).limit(size - received);
+let read = timeout(SILENCE_MAX, self.partial.read(received, self.socket.read_buf(&mut space)));
+let read = read.await.map_err(|_| End::Timeout("the rest of a frame"))??;
+if read? == 0 { return Err(End::ClosedByPeer); }
+}
+self.partial.release();
         Ok(frame.into())
     }
 
-    async fn read_exactly(&mut self, frame: &mut Vec<u8>, bytes: usize) -> Result<(), End> {
-        let mut space = frame.limit(bytes);
-        while space.has_remaining_mut() {
-            if self.socket.read_buf(&mut space).await? == 0 {
-                return Err(End::ClosedByPeer);
-            }
-        }
-        Ok(())
-    }
 
     /// Runs `work` unless the client disconnects first. A disconnect behind a full buffer is not noticed. `interrupt` is
     /// cancelled when the next request begins to arrive.

@@ -10,6 +10,7 @@ mod responses;
 mod routes;
 mod sasl;
 
+use geminga_common::framed::Refusal;
 use crate::apis::{self, Handler};
 use crate::client::{Input, Output};
 use crate::client_rates::Direction;
@@ -65,8 +66,8 @@ enum End {
     Wire(#[from] WireError),
     #[error("a frame has {size} bytes; the limit is {max}")]
     FrameSize { size: usize, max: usize },
-    #[error("the large requests of all clients exceed their memory limit")]
-    Memory,
+    #[error(transparent)]
+Refused(#[from] Refusal),
     #[error("protocol violation: {0}")]
     Violation(&'static str),
     #[error(transparent)]
@@ -124,7 +125,7 @@ pub(crate) async fn serve(
         Err(end) = connection.run() => end,
     };
     match &end {
-        End::Wire(WireError::Encode(_)) | End::Memory | End::Relay(_) => {
+        End::Wire(WireError::Encode(_)) | End::Relay(_) => {
             tracing::warn!(%address, %end, "closing a Kafka connection")
         }
         End::Wire(_) | End::FrameSize { .. } | End::Violation(_) => ports.metrics.count_invalid_request(),
@@ -220,7 +221,7 @@ impl<'a> Connection<'a> {
             relay: cx.relay().map(|_| Box::new(Relay::new(address, serve_relayed))),
             cx,
             peer,
-            frames: Frames::new(input, core.config().max_entry()),
+            frames: Frames::new(input, core.receive_budget().connection(&address.to_string(), core.config().max_entry())),
             responses: Responses::new(output),
             access,
             producers: Producers::default(),
@@ -274,7 +275,7 @@ impl<'a> Connection<'a> {
         } else if size > HANDSHAKE_FRAME_MAX {
             return Err(End::FrameSize { size, max: HANDSHAKE_FRAME_MAX });
         }
-        self.responses.send_during(self.frames.take(size, &self.cx.ports.large_frames)).await?
+        self.responses.send_during(self.frames.take(size)).await?
     }
 
     async fn handle(&mut self, request: Request) -> Result<(), End> {

@@ -3,6 +3,7 @@
 //! There is no writer task: the connection polls the queue whenever it waits for something else. Responses that
 //! become ready together leave in one vectored write.
 
+use geminga_common::framed;
 use super::End;
 use crate::client::Output;
 use crate::produce::Produced;
@@ -21,8 +22,6 @@ use tokio::io::AsyncWrite as _;
 const IN_FLIGHT_MAX: usize = 1024;
 /// No request is read while this many bytes are unwritten.
 const UNWRITTEN_MAX: usize = 64 << 10;
-/// Linux's limit on the slices of one write.
-const SLICES_MAX: usize = 1024;
 
 struct InFlight {
     header: ResponseHeader,
@@ -34,9 +33,7 @@ struct InFlight {
 pub(super) struct Responses {
     socket: Output,
     in_flight: VecDeque<InFlight>,
-    unwritten: VecDeque<Bytes>,
-    unwritten_bytes: usize,
-    needs_flush: bool,
+    unwritten: framed::Output,
 }
 
 impl Responses {
@@ -44,9 +41,7 @@ impl Responses {
         Self {
             socket,
             in_flight: VecDeque::new(),
-            unwritten: VecDeque::new(),
-            unwritten_bytes: 0,
-            needs_flush: false,
+            unwritten: framed::Output::default(),
         }
     }
 
@@ -62,20 +57,16 @@ impl Responses {
 
     /// Queues a response. No earlier produce request may be unanswered.
     pub(super) fn push(&mut self, header: ResponseHeader, body: &[Bytes]) -> Result<(), End> {
-        self.push_bytes(header.encode(body.iter().map(Bytes::len).sum())?);
-        body.iter().filter(|part| !part.is_empty()).for_each(|part| self.push_bytes(part.clone()));
+        self.unwritten.push_slice(header.encode(body.iter().map(Bytes::len).sum())?);
+        body.iter().for_each(|part| self.unwritten.push_slice(part.clone()));
         Ok(())
     }
 
     /// Queues the answer to a SASL token that came without a request header.
     pub(super) fn push_bare(&mut self, token: &[u8]) {
-        self.push_bytes([&(token.len() as u32).to_be_bytes(), token].concat().into());
+        self.unwritten.push_slice([&(token.len() as u32).to_be_bytes(), token].concat().into());
     }
 
-    fn push_bytes(&mut self, bytes: Bytes) {
-        self.unwritten_bytes += bytes.len();
-        self.unwritten.push_back(bytes);
-    }
 
     /// Runs `work`, and sends responses whenever it waits.
     pub(super) async fn send_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
@@ -109,7 +100,7 @@ impl Responses {
     }
 
     fn is_full(&self) -> bool {
-        self.in_flight.len() >= IN_FLIGHT_MAX || self.unwritten_bytes >= UNWRITTEN_MAX
+        self.in_flight.len() >= IN_FLIGHT_MAX || self.unwritten.len() >= UNWRITTEN_MAX
     }
 
     /// Encodes the responses to the finished produce requests at the front of the queue.
@@ -138,30 +129,8 @@ impl Responses {
     /// Ready when nothing is left to send.
     fn poll_send(&mut self, task: &mut Context<'_>) -> Poll<Result<(), End>> {
         self.collect(task)?;
-        while !self.unwritten.is_empty() {
-            let slices: Vec<_> =
-                self.unwritten.iter().take(SLICES_MAX).map(|part| IoSlice::new(part)).collect();
-            match ready!(Pin::new(&mut self.socket).poll_write_vectored(task, &slices))? {
-                0 => return Poll::Ready(Err(End::ClosedByPeer)),
-                written => self.advance(written),
-            }
-        }
-        if self.needs_flush {
-            ready!(Pin::new(&mut self.socket).poll_flush(task))?;
-            self.needs_flush = false;
-        }
+        while !self.unwritten.is_flushed() { ready!(self.unwritten.poll_write(task, &mut self.socket, usize::MAX))?; }
         if self.in_flight.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
-    fn advance(&mut self, mut written: usize) {
-        self.needs_flush = true;
-        self.unwritten_bytes -= written;
-        while let Some(first) = self.unwritten.front_mut() {
-            if written < first.len() {
-                return first.advance(written);
-            }
-            written -= first.len();
-            self.unwritten.pop_front();
-        }
-    }
 }

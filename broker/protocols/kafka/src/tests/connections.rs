@@ -138,7 +138,8 @@ async fn pipelined_requests_of_any_size_are_answered_in_order() {
     for id in 0..200 {
         assert_eq!(client.exchange(&[]).await.unwrap().get_i32(), id);
     }
-    let _exhausted = cx.ports.large_frames.try_take(cx.ports.large_frames.limit()).unwrap();
+    let reserve = cx.shared.core.receive_budget().reserve();
+let _exhausted = reserve.try_take(reserve.limit()).unwrap();
     assert!(client.exchange(&produce(0, 1 << 20)).await.is_some());
     assert_eq!(client.exchange(&produce(0, 8 << 20)).await, None);
 }

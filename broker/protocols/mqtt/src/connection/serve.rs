@@ -25,11 +25,12 @@ pub(crate) async fn serve(
 ) {
     // A child token has its own lock, so connections do not contend when they poll it.
     let ended = shard.ended.child_token();
-    let Some(cx) = Box::pin(attach(shards, shard, &wire.output, applicant, &ended)).await else { return };
+    wire.reader.count_in(shards.deps.core.receive_budget(), &applicant.address);
+let Some(cx) = Box::pin(attach(shards, shard, &wire.output, applicant, &ended)).await else { return };
     let version = cx.connect.version;
     let core = &shards.deps.core;
     let packet_max = core.size_limits().announced(core.clock().mono());
-    wire.reader.allow(packet_max, Some(shards.deps.large_packets.clone()));
+    wire.reader.allow(packet_max);
     wire.output.push(|out| encode::accept(out, &cx.connect, cx.is_resumed, packet_max));
     let (confirms, pending) = tokio::sync::mpsc::channel(confirms::PENDING_MAX);
     let reason = tokio::select! {

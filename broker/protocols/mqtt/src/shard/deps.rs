@@ -17,7 +17,6 @@ use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-const LARGE_PACKETS_BYTES: u64 = 256 << 20;
 /// The most refused connections that are logged in ten seconds. The next line counts the others.
 const REFUSALS_LOGGED_MAX: u32 = 200;
 
@@ -25,8 +24,6 @@ pub(crate) struct Deps {
     pub(crate) core: Arc<Core>,
     pub(crate) logs: Arc<MessageLogs>,
     pub(crate) metrics: Metrics,
-    /// The memory for large packets that are still arriving.
-    pub(crate) large_packets: Budget,
     /// The namespaces whose shards may have to be loaded.
     pub(super) unloaded: Arc<Changes<NamespaceName>>,
     /// The local shards whose shared subscriptions may have lost members.
@@ -48,7 +45,6 @@ impl Deps {
             metrics: Metrics::default(),
             unloaded: MessageLogs::changes(core),
             unchecked: Changes::default(),
-            large_packets: Budget::new(LARGE_PACKETS_BYTES),
             rng: Mutex::new(Rng::from_system()),
             started: core.clock().mono(),
             warnings: LogLimiter::default(),

@@ -1,5 +1,7 @@
 //! Splits input into packets. Memory grows with the bytes that have arrived, never with a declared length.
 
+use geminga_common::framed::{PartialFrame, ReceiveBudget, UNCOUNTED_MAX};
+use tokio::time::timeout;
 use super::websocket::Deframer;
 use super::writer::Output;
 use crate::packet::packet_size;
@@ -17,45 +19,43 @@ use tokio::io::{AsyncRead as _, ReadBuf, ReadHalf};
 use tokio::time::{Instant, timeout_at};
 
 const READ_BYTES: usize = 16 << 10;
-/// The largest packet before authentication. It is also the unit in which larger packets take their budget.
-const SMALL_PACKET_MAX: usize = 64 << 10;
-/// How long each further unit of a large packet may take to arrive.
-const UNIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The largest packet before authentication.
+const SMALL_PACKET_MAX: usize = UNCOUNTED_MAX;
+/// The longest pause within a large packet.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The bytes per second below which a client is slow. Devices often have poor links.
+const RATE_MIN: usize = 1 << 10;
 
 pub(crate) struct Reader {
-    stream: ReadHalf<PeerStream>,
-    input: BytesMut,
-    websocket: Option<(Deframer, Arc<Output>)>,
-    /// A WebSocket error or close, which is reported after the packets that precede it.
-    status: Result<(), Reason>,
-    packet_max: usize,
-    budget: Option<Budget>,
-    /// The budget of the current packet, with the deadline of each unit.
-    permits: Vec<(Permit, Instant)>,
+source: Source,
+input: BytesMut,
+packet_max: usize,
+partial: Option<PartialFrame>,
+}
+
+struct Source {
+stream: ReadHalf<PeerStream>,
+websocket: Option<(Deframer, Arc<Output>)>,
+/// A WebSocket error or close, which is reported after the packets that precede it.
+status: Result<(), Reason>,
 }
 
 impl Reader {
-    pub(super) fn new(stream: ReadHalf<PeerStream>) -> Self {
-        Self {
-            stream,
-            input: BytesMut::new(),
-            websocket: None,
-            status: Ok(()),
-            packet_max: SMALL_PACKET_MAX,
-            budget: None,
-            permits: Vec::new(),
-        }
-    }
+pub(super) fn new(stream: ReadHalf<PeerStream>) -> Self { let source = Source { stream, websocket: None, status: Ok(()) };
+ Self { source, input: BytesMut::new(), packet_max: SMALL_PACKET_MAX, partial: None } }
 
-    /// Raises the size limit. Large packets that do not fit in the budget fail with [`Reason::Busy`].
-    pub(crate) fn allow(&mut self, packet_max: usize, budget: Option<Budget>) {
-        self.packet_max = packet_max;
-        self.budget = budget;
-    }
+/// Raises the size limit.
+pub(crate) fn allow(&mut self, packet_max: usize) { self.packet_max = packet_max; }
+
+/// Makes large packets fail with [`Reason::Busy`] if the budget refuses them. The allowance is small, because a broker
+/// may have very many devices.
+pub(crate) fn count_in(&mut self, budget: &Arc<ReceiveBudget>, address: &str) {
+self.partial = Some(budget.connection(address, SMALL_PACKET_MAX).with_rate_min(RATE_MIN));
+}
 
     pub(super) fn start_websocket(&mut self, output: Arc<Output>) {
         self.input = BytesMut::new();
-        self.websocket = Some((Deframer::default(), output));
+        self.source.websocket = Some((Deframer::default(), output));
     }
 
     /// The bytes that have arrived and were not returned yet.
@@ -66,7 +66,7 @@ impl Reader {
     /// Waits for at least `count` unread bytes.
     pub(crate) async fn peek(&mut self, count: usize) -> Result<&[u8], Reason> {
         while self.input.len() < count {
-            poll_fn(|cx| self.poll_fill(cx)).await?;
+            poll_fn(|cx| self.source.poll_fill(cx, &mut self.input)).await?;
         }
         Ok(&self.input)
     }
@@ -101,57 +101,53 @@ impl Reader {
             if let Some(packet) = self.buffered()? {
                 return Ok(packet);
             }
-            poll_fn(|cx| self.poll_fill(cx)).await?;
+            poll_fn(|cx| self.source.poll_fill(cx, &mut self.input)).await?;
         }
         std::future::pending().await
     }
 
     /// Waits for the next packet, and releases the budget of the previous one. Fails if nothing arrives for
     /// `silence_max`.
-    pub(crate) async fn next(&mut self, silence_max: Option<Duration>) -> Result<BytesMut, Reason> {
-        self.permits = Vec::new();
-        loop {
-            if let Some(packet) = self.buffered()? {
-                return Ok(packet);
-            }
-            let now = Instant::now();
-            if let Some(budget) = &self.budget
-                && self.permits.len() < self.input.len() / SMALL_PACKET_MAX
-            {
-                self.permits.push((
-                    budget.try_take(SMALL_PACKET_MAX as u64).ok_or(Reason::Busy)?,
-                    now + UNIT_TIMEOUT,
-                ));
-            }
-            let deadline =
-                silence_max.map(|it| now + it).into_iter().chain(self.permits.last().map(|it| it.1)).min();
-            let fill = poll_fn(|cx| self.poll_fill(cx));
-            match deadline {
-                Some(deadline) => {
-                    timeout_at(deadline, fill).await.map_err(|_| Reason::KeepAliveTimeout)??
-                }
-                None => fill.await?,
-            }
-        }
-    }
+pub(crate) async fn next(&mut self, silence_max: Option<Duration>) -> Result<BytesMut, Reason> {
+if let Some(partial) = &mut self.partial { partial.release(); }
+loop {
+if let Some(packet) = self.buffered()? { return Ok(packet); }
+let received = self.input.len();
+let partial = self.partial.as_mut().filter(|_| received > SMALL_PACKET_MAX);
+let silence_max = silence_max.into_iter().chain(partial.is_some().then_some(SILENCE_MAX)).min();
+let fill = poll_fn(|cx| self.source.poll_fill(cx, &mut self.input));
+let read = async { match partial {
+Some(partial) => partial.read(received, fill).await.unwrap_or(Err(Reason::Busy)),
+None => fill.await,
+} };
+match silence_max {
+Some(limit) => timeout(limit, read).await.map_err(|_| Reason::KeepAliveTimeout)??,
+None => read.await?,
+};
+} }
 
-    /// Completes when the input has grown, so WebSocket pings do not count for the keep-alive.
-    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Reason>> {
+}
+
+impl Source {
+    /// Completes when the input has grown, so WebSocket pings do not count for the keep-alive. It reads onto the
+/// stack, so that an idle connection has no buffer.
+    fn poll_fill(&mut self, cx: &mut Context<'_>, input: &mut BytesMut) -> Poll<Result<usize, Reason>> {
         let mut space = [MaybeUninit::uninit(); READ_BYTES];
-        let before = self.input.len();
-        while self.input.len() == before {
+        let before = input.len();
+        while input.len() == before {
             self.status?;
             let mut buffer = ReadBuf::uninit(&mut space);
             ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
             Reason::Closed.unless(!buffer.filled().is_empty())?;
             match &mut self.websocket {
-                None => self.input.extend_from_slice(buffer.filled()),
+                None => input.extend_from_slice(buffer.filled()),
                 Some((deframer, output)) => {
                     self.status =
-                        deframer.feed(buffer.filled_mut(), &mut self.input, |ping| output.pong(ping))
+                        deframer.feed(buffer.filled_mut(), input, |ping| output.pong(ping))
                 }
             }
         }
-        Poll::Ready(Ok(()))
+        Poll::Ready(Ok(input.len() - before))
     }
+
 }

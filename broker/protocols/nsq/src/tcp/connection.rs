@@ -88,6 +88,8 @@ impl<'a> Connection<'a> {
         let period = heartbeat.unwrap_or(SHRINK_INTERVAL);
         let mut ticks = interval_at(Instant::now() + period, period);
         let mut missed = 0;
+let core = self.cx.core();
+let mut partial = core.receive_budget().connection(self.cx.address, core.config().max_entry());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.execute_buffered(transport).await?.is_continue() {
             // Decompression can make progress without touching the socket.
@@ -95,7 +97,7 @@ impl<'a> Connection<'a> {
             let may_read = self.may_read(transport);
             let may_deliver = transport.backlog() < OUTPUT_FULL;
             tokio::select! {
-                progress = transport.exchange(may_read) => match progress? {
+                progress = transport.exchange(may_read, &mut partial) => match progress? {
                     // The socket accepts small writes even if the client is dead.
                     Progress::Written if may_deliver => {}
                     _ => missed = 0,
@@ -139,7 +141,7 @@ impl<'a> Connection<'a> {
     ) -> Result<ControlFlow<()>, ProtocolError> {
         let mut commands = 0;
         while self.may_read(transport)
-            && let Some(mut command) = self.decoder.next(&mut transport.input)?
+            && let Some(mut command) = self.decoder.next(&mut transport.input.bytes)?
         {
             commands += 1;
             if let Command::Publish(publish) = &mut command
@@ -147,7 +149,7 @@ impl<'a> Connection<'a> {
             {
                 commands += self
                     .decoder
-                    .combine(publish, &mut transport.input, |topic| self.publishers.may_combine(topic));
+                    .combine(publish, &mut transport.input.bytes, |topic| self.publishers.may_combine(topic));
             }
             let is_identify = matches!(command, Command::Identify(_));
             self.execute(command, &mut transport.out).await?;

@@ -1,5 +1,6 @@
 //! The socket with its buffers, and its upgrades to TLS and compression.
 
+use geminga_common::framed::{Input, PartialFrame};
 use crate::error::Closed;
 use crate::wire::{Codec, Compression, Frames};
 use bytes::BytesMut;
@@ -12,7 +13,6 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-const READ_MIN: usize = 1 << 10;
 const READ_MAX: usize = 128 << 10;
 
 pub(super) enum Progress {
@@ -22,13 +22,12 @@ pub(super) enum Progress {
 
 pub(super) struct Transport {
     /// Decompressed bytes that are not parsed yet.
-    pub(super) input: BytesMut,
+    pub(super) input: Input,
     pub(super) out: Frames,
     stream: Stream,
     meter: Meter,
     codec: Option<Codec>,
-    compressed_input: BytesMut,
-    last_read: usize,
+    compressed_input: Input,
     /// The output that is being written, after compression. It is cleared when it has been flushed.
     sending: Vec<u8>,
     sent: usize,
@@ -37,13 +36,12 @@ pub(super) struct Transport {
 impl Transport {
     pub(super) fn new(socket: TcpStream, meter: Meter) -> Self {
         Self {
-            input: BytesMut::new(),
+            input: Input::default(),
             out: Frames::default(),
             stream: Stream::Plain(socket),
             meter,
             codec: None,
-            compressed_input: BytesMut::new(),
-            last_read: 0,
+            compressed_input: Input::default(),
             sending: Vec::new(),
             sent: 0,
         }
@@ -68,7 +66,7 @@ impl Transport {
         if let Some(acceptor) = tls {
             // Bytes that arrived in plain text must not count as protected.
             let socket = match self.stream {
-                Stream::Plain(socket) if self.input.is_empty() => socket,
+                Stream::Plain(socket) if self.input.bytes.is_empty() => socket,
                 _ => return Err(io::Error::other("the client sent data before the TLS handshake")),
             };
             self.stream = acceptor.accept(socket).await?;
@@ -84,26 +82,23 @@ impl Transport {
     }
 
     /// Writes and reads until either makes progress. Cancel-safe.
-    pub(super) async fn exchange(&mut self, may_read: bool) -> Result<Progress, Closed> {
-        poll_fn(|task| {
-            let backlog = self.backlog();
-            let _is_flushed = self.poll_flush(task)?;
-            if may_read && self.poll_fill(task)?.is_ready() {
-                return Poll::Ready(Ok(Progress::Read));
-            }
-            if self.backlog() < backlog { Poll::Ready(Ok(Progress::Written)) } else { Poll::Pending }
-        })
-        .await
-    }
+pub(super) async fn exchange(&mut self, may_read: bool, partial: &mut PartialFrame) -> Result<Progress, Closed> {
+let incomplete = if may_read { self.input.bytes.len() } else { 0 };
+let mut progress = Progress::Written;
+let exchange = poll_fn(|task| {
+let backlog = self.backlog();
+let _is_flushed = self.poll_flush(task)?;
+if may_read && let Poll::Ready(read) = self.poll_fill(task) { progress = Progress::Read; return Poll::Ready(read); }
+if self.backlog() < backlog { Poll::Ready(Ok(0)) } else { Poll::Pending }
+});
+partial.read(incomplete, exchange).await.map_err(io::Error::other)??;
+Ok(progress)
+}
 
     /// Frees the buffers that are empty.
     pub(super) fn shrink(&mut self) {
-        for buffer in [&mut self.input, &mut self.compressed_input] {
-            if buffer.is_empty() {
-                *buffer = BytesMut::new();
-            }
-        }
-        self.last_read = 0;
+        self.input.shrink();
+self.compressed_input.shrink();
         self.out.0.shrink_to_fit();
         self.sending.shrink_to_fit();
     }
@@ -144,16 +139,12 @@ impl Transport {
         }
     }
 
-    fn poll_fill(&mut self, task: &mut Context<'_>) -> Poll<Result<(), Closed>> {
-        if let Some(codec) = &mut self.codec
-            && codec.decode(&mut self.compressed_input, &mut self.input)?
-        {
-            return Poll::Ready(Ok(()));
-        }
-        let buffer = if self.codec.is_some() { &mut self.compressed_input } else { &mut self.input };
-        buffer.reserve((2 * self.last_read).clamp(READ_MIN, READ_MAX));
-        self.last_read = ready!(pin!(self.stream.read_buf(buffer)).poll(task))?;
-        self.meter.received(&buffer[buffer.len() - self.last_read..]);
-        Poll::Ready(if self.last_read == 0 { Err(Closed::ByClient) } else { Ok(()) })
-    }
+/// Returns the bytes that were read from the socket, which are none if earlier ones were decompressed instead.
+fn poll_fill(&mut self, task: &mut Context<'_>) -> Poll<Result<usize, Closed>> {
+if let Some(codec) = &mut self.codec && codec.decode(&mut self.compressed_input.bytes, &mut self.input.bytes)? { return Poll::Ready(Ok(0)); }
+let input = if self.codec.is_some() { &mut self.compressed_input } else { &mut self.input };
+let read = ready!(pin!(input.read(&mut self.stream, READ_MAX)).poll(task))?;
+self.meter.received(&input.bytes[input.bytes.len() - read..]);
+Poll::Ready(if read == 0 { Err(Closed::ByClient) } else { Ok(read) })
+}
 }

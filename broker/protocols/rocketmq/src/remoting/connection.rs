@@ -4,7 +4,9 @@ use super::context::{Context, Notice};
 use super::dispatch::{self, Response};
 use super::error::ResponseCode;
 use super::frame::{Command, Malformed, frame_size};
-use super::output::Output;
+use geminga_common::framed::Output;
+use bytes::Bytes;
+use std::future::poll_fn;
 use super::transactions;
 use crate::calls::{Check, CheckBack};
 use crate::grpc::Budgets;
@@ -65,6 +67,11 @@ struct Connection<'a> {
     refusals: u32,
     is_active: bool,
 }
+
+/// A body that counts against the connection's budget until it is written.
+struct ChargedBody { body: Bytes, _charge: Permit }
+
+impl AsRef<[u8]> for ChargedBody { fn as_ref(&self) -> &[u8] { &self.body } }
 
 /// Serves a connection whose first byte is already read.
 pub(crate) async fn serve(
@@ -128,10 +135,12 @@ impl Connection<'_> {
         let mut writer = meter.clone().wrap(writer);
         let mut idle = pin!(sleep(context.peer.deps.core.config().handshake_timeout()));
         let mut closed = pin!(context.closed.cancelled());
-        let mut is_authenticated = false;
+        let mut partial = context.peer.deps.core.receive_budget().connection(&context.remote, FRAME_BYTES_MAX);
+let mut is_authenticated = false;
         let mut charging = None::<BoxFuture<'_, Permit>>;
         while self.refusals < REFUSALS_MAX {
             self.start_requests()?;
+if self.arriving.1.is_none() { partial.release(); }
             if !is_authenticated && !context.callers.is_empty() {
                 is_authenticated = true;
                 permit.set_active();
@@ -149,11 +158,13 @@ impl Connection<'_> {
                     READ_BYTES
                 }));
             }
-            let mut space = (&mut self.input).limit(missing.max(LARGE_BYTES));
+            let has_output = !self.output.is_flushed();
+let write = poll_fn(|task| self.output.poll_write(task, &mut writer, usize::MAX));
+let mut space = (&mut self.input).limit(missing.max(LARGE_BYTES));
             tokio::select! {
                 biased;
                 Some(done) = self.requests.next() => self.finish(done),
-                written = self.output.write(&mut writer), if self.output.has_work() => {
+                written = write, if has_output => {
                     // A client that closes with unread responses may have sent further requests.
                     if written.is_err() {
                         self.output = Output::default();
@@ -166,10 +177,12 @@ impl Connection<'_> {
                     }
                     idle.as_mut().reset(Instant::now() + IDLE_INTERVAL);
                 }
-                Some((notice, charge)) = notices.recv(), if has_room => self.output.push(notice, charge),
-                Some(check) = checks.recv(), if has_room => self.output.push(transactions::check_request(context, *check), None),
+                Some((notice, charge)) = notices.recv(), if has_room => self.send(notice, charge),
+                Some(check) = checks.recv(), if has_room => self.send(transactions::check_request(context, *check), None),
                 Some(charge) = async { Some(charging.as_mut()?.await) } => (self.arriving.1, charging) = (Some(charge), None),
-                read = reader.read_buf(&mut space), if may_read => if !matches!(read, Ok(1..)) { break },
+                read = partial.read(self.arriving.0, reader.read_buf(&mut space)), if may_read => {
+                    let Ok(Ok(1..)) = read else { break };
+                }
             }
         }
         Ok(())
@@ -180,6 +193,15 @@ impl Connection<'_> {
             && self.request_bytes < REQUEST_BYTES_MAX
             && self.output.len() < UNSENT_BYTES_MAX
     }
+
+fn send(&mut self, command: Command, charge: Option<Permit>) {
+command.encode_head(self.output.tail());
+let body = match charge {
+Some(_charge) => Bytes::from_owner(ChargedBody { body: command.body, _charge }),
+None => command.body,
+};
+self.output.push(&body);
+}
 
     fn start_requests(&mut self) -> Result<(), Malformed> {
         let context = self.context;
@@ -211,7 +233,7 @@ impl Connection<'_> {
             self.request_bytes -= size;
             self.refusals = if is_unauthenticated { self.refusals + 1 } else { 0 };
             if let Some(command) = command {
-                self.output.push(command, charge);
+                self.send(command, charge);
             }
             next = self.requests.next().now_or_never().flatten();
         }

@@ -10,6 +10,7 @@
 //! A binary header has the code (2 bytes), language (1), version (2), request id (4) and flags (4). The remark and the
 //! fields follow, each after its length (4). A field is a name and a value, after their lengths (2 and 4).
 
+use bytes::BytesMut;
 use super::error::{Refusal, ResponseCode, Result};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, Visitor};
@@ -311,7 +312,7 @@ impl Command {
     }
 
     /// Appends the frame without its body.
-    pub(crate) fn encode_head(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode_head(&self, out: &mut BytesMut) {
         let start = out.len();
         let Self { code, fields, remark, id, flags, .. } = self;
         out.put_u64(0);
@@ -336,7 +337,7 @@ impl Command {
                 remark,
                 version: VERSION,
             };
-            let _never_fails = serde_json::to_writer(&mut *out, &header);
+            let _never_fails = serde_json::to_writer(out.writer(), &header);
         }
         let header_bytes = out.len() - start - 8;
         let mut prefix = &mut out[start..];
@@ -358,10 +359,9 @@ mod tests {
         let [code, id, flags] = [(); 3].map(|()| i32::from(rng.next_u64() as i16));
         let command =
             Command { code, id, flags, version: VERSION.into(), is_binary: rng.below(2) == 0, ..command };
-        let mut frame = Vec::new();
-        command.encode_head(&mut frame);
+        let mut frame = BytesMut::new(); command.encode_head(&mut frame);
         frame.extend(&command.body);
-        (command, frame)
+        (command, frame.into())
     }
 
     #[test]

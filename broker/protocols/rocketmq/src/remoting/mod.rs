@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `frame`, `error` | frames with JSON or binary headers; response codes |
 //! | `message`, `record` | sent messages in the broker's terms; the form in which clients receive them |
-//! | `connection`, `output` | the event loop; unsent frames |
+//! | `connection` | the event loop |
 //! | `context`, `consumer` | the callers of a connection, and their groups |
 //! | `dispatch` | selects the handler of a request |
 //! | `topics`, `send`, `transactions`, `pull`, `offsets`, `retries`, `members`, `replies` | the handlers for applications |
@@ -20,7 +20,6 @@ mod group_admin;
 mod members;
 pub(crate) mod message;
 mod offsets;
-mod output;
 mod pull;
 mod queries;
 mod record;
