@@ -4,13 +4,14 @@
 //! hand-written encoders, which write directly into the connection's output buffer without building a
 //! `BaseCommand` or allocating. Their output decodes to the same command as the generated encoder's.
 
+use prost::encoding::{encode_varint, encoded_len_varint};
 use bytes::{BufMut, BytesMut};
 use prost::Message as _;
 
 use crate::{
     payload::encode_payload,
     pulsar::{BaseCommand, MessageMetadata, base_command::Type},
-    wire::{put_small_field, put_varint, small_field_len, varint_len},
+    wire::{put_small_field, small_field_len},
 };
 
 /// A whole PING frame.
@@ -67,7 +68,7 @@ pub fn pong(out: &mut BytesMut) {
 /// Encoded size of a `BaseCommand` whose sub-command has `body` bytes. Assumes a type number below 128.
 fn envelope_len(command: Type, body: usize) -> usize {
     let key = (command as u64) << 3 | 2;
-    2 + varint_len(key) + varint_len(body as u64) + body
+    2 + encoded_len_varint(key) + encoded_len_varint(body as u64) + body
 }
 
 /// Appends the start of a frame, up to the body of the sub-command (such as `CommandMessage`): the size
@@ -79,8 +80,8 @@ fn put_envelope(command: Type, body: usize, rest_len: usize, out: &mut BytesMut)
     out.put_u32(size_field(4 + size + rest_len));
     out.put_u32(size_field(size));
     put_small_field(1, command as u64, out);
-    put_varint((command as u64) << 3 | 2, out);
-    put_varint(body as u64, out);
+    encode_varint((command as u64) << 3 | 2, out);
+    encode_varint(body as u64, out);
 }
 
 /// Appends a SEND_RECEIPT frame. `sequence_id` and `highest_sequence_id` must match the SEND, or clients drop
@@ -103,7 +104,7 @@ pub fn send_receipt(
     put_small_field(1, producer_id, out);
     put_small_field(2, sequence_id, out);
     out.put_u8(3 << 3 | 2);
-    put_varint(id as u64, out);
+    encode_varint(id as u64, out);
     put_small_field(1, ledger, out);
     put_small_field(2, entry, out);
     if let Some(highest) = highest_sequence_id {
@@ -151,7 +152,7 @@ pub fn message_header(header: &MessageHeader<'_>, rest_len: usize, out: &mut Byt
     put_envelope(Type::Message, body, rest_len, out);
     put_small_field(1, header.consumer_id, out);
     out.put_u8(2 << 3 | 2);
-    put_varint(id as u64, out);
+    encode_varint(id as u64, out);
     put_small_field(1, header.ledger, out);
     put_small_field(2, header.entry, out);
     if let Some(partition) = partition {

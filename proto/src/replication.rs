@@ -3,12 +3,13 @@
 //! A copy names its source cluster in `replicated_from`, and its position there in a property. The metadata is
 //! rewritten field by field, so that unknown fields and properties that are not UTF-8 survive.
 
+use prost::encoding::encode_varint;
 use crate::checksum::crc32c;
 use crate::decode::DecodeError;
 use crate::encode::encode_head;
 use crate::payload::MAGIC_CHECKSUM;
 use crate::pulsar::{BaseCommand, CommandSend, KeyValue, base_command::Type};
-use crate::wire::{Reader, WireType, put_varint};
+use crate::wire::{Reader, WireType};
 use bytes::{BufMut as _, BytesMut};
 
 /// The property that holds `ledger:entry` of the original. Pulsar defines its name.
@@ -113,8 +114,8 @@ impl Replica<'_> {
 }
 
 fn put_bytes(field: u32, value: &[u8], out: &mut Vec<u8>) {
-    put_varint(u64::from(field) << 3 | 2, out);
-    put_varint(value.len() as u64, out);
+    encode_varint(u64::from(field) << 3 | 2, out);
+    encode_varint(value.len() as u64, out);
     out.put_slice(value);
 }
 

@@ -4,6 +4,7 @@
 //! validity rules are prost's (a varint has at most ten bytes and the tenth is 0 or 1; no field number 0;
 //! groups are balanced and at most 100 deep), so that hand-written and generated decoders agree.
 
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use bytes::BufMut;
 
 use crate::decode_error::DecodeError;
@@ -67,26 +68,10 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn varint(&mut self) -> Result<u64, DecodeError> {
-        if let Some((&first, rest)) = self.rest.split_first()
-            && first < 0x80
-        {
-            self.rest = rest;
-            return Ok(u64::from(first));
-        }
-        let mut value = 0u64;
-        for (i, &byte) in self.rest.iter().take(10).enumerate() {
-            value |= u64::from(byte & 0x7f) << (7 * i);
-            if byte < 0x80 {
-                if i == 9 && byte > 1 {
-                    return Err(DecodeError::BadVarint);
-                }
-                self.rest = self.rest.get(i + 1..).unwrap_or_default();
-                return Ok(value);
-            }
-        }
-        Err(if self.rest.len() >= 10 { DecodeError::BadVarint } else { DecodeError::Truncated })
-    }
+fn varint(&mut self) -> Result<u64, DecodeError> {
+let may_continue = self.rest.len() < encoded_len_varint(u64::MAX);
+decode_varint(&mut self.rest).map_err(|_| if may_continue { DecodeError::Truncated } else { DecodeError::BadVarint })
+}
 
     fn take(&mut self, n: usize) -> Result<&'a [u8], DecodeError> {
         let (head, tail) = self.rest.split_at_checked(n).ok_or(DecodeError::Truncated)?;
@@ -161,32 +146,17 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Encoded size of a varint in bytes.
-#[inline]
-pub(crate) const fn varint_len(value: u64) -> usize {
-    // A varint holds seven bits per byte, and the value 0 takes one byte.
-    ((63 - (value | 1).leading_zeros()) / 7 + 1) as usize
-}
 
-/// Appends a varint.
-#[inline]
-pub(crate) fn put_varint(mut value: u64, out: &mut impl BufMut) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
-}
 
 /// Length of a varint field whose number is below 16.
 #[inline]
-pub(crate) const fn small_field_len(value: u64) -> usize {
-    1 + varint_len(value)
+pub(crate) fn small_field_len(value: u64) -> usize {
+    1 + encoded_len_varint(value)
 }
 
 /// Appends a varint field whose number is below 16.
 #[inline]
 pub(crate) fn put_small_field(field: u8, value: u64, out: &mut impl BufMut) {
     out.put_u8(field << 3);
-    put_varint(value, out);
+    encode_varint(value, out);
 }

@@ -9,13 +9,12 @@
 //! | `filter` | the language of filters and selectors |
 //! | `format`, `stored_message` | the trait through which entries are parsed; the single messages of work queues |
 //! | `client`, `error`, `reply`, `bounds` | the arguments and results of requests |
-//! | `meter`, `counter`, `message_estimate` | rates and counts |
+//! | `meter`, `message_estimate` | rates and counts |
 
 pub mod bounds;
 mod client;
 pub mod compaction;
 pub mod config;
-mod counter;
 mod error;
 mod escaped_names;
 pub mod filter;
@@ -35,7 +34,6 @@ pub mod transaction;
 pub use bounds::Bounds;
 pub use client::{BrokerClient, Client};
 pub use config::{Config, ENTRY_OVERHEAD_MAX, MetricsLevel, OutOfRange, SERVER_VERSION};
-pub use counter::Counter;
 pub use error::TopicError;
 pub use escaped_names::escaped_topic;
 pub use message_estimate::MessageEstimate;

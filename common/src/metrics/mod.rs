@@ -4,6 +4,7 @@
 //! histograms and summaries are recorded for the sake of metrics.
 
 mod calls;
+mod counted;
 mod histogram;
 mod page;
 mod process;
@@ -11,6 +12,9 @@ mod sources;
 mod summary;
 
 pub use calls::{CallMetrics, CallNames};
+pub use counted::Counted;
+pub use prometheus_client::metrics::counter::Counter;
+pub use prometheus_client::metrics::gauge::Gauge;
 pub use histogram::{HistogramSnapshot, LatencyHistogram, SizeHistogram};
 pub use page::{Labels, Metric, Page};
 pub use process::{add_connections, add_process, cpu_seconds};

@@ -1,11 +1,9 @@
 //! The counters of the AMQP protocol.
 
-use geminga_broker_rules::Counter;
+use geminga_common::metrics::{Counter, Gauge};
 use geminga_common::metrics::{Labels, Page};
 use std::sync::Arc;
 
-/// Counts its own clones.
-pub(crate) type Gauge = Arc<()>;
 
 #[derive(Default)]
 pub(crate) struct Metrics {
@@ -23,7 +21,7 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub(crate) fn add_to(&self, page: &mut Page, labels: &Labels) {
         let mut gauge =
-            |name, help, gauge| page.gauge(name, help, labels, (Arc::strong_count(gauge) - 1) as f64);
+            |name, help, gauge: &Gauge| page.gauge(name, help, labels, gauge.get() as f64);
         gauge("geminga_amqp_connections", "Open AMQP connections.", &self.connections);
         gauge("geminga_amqp_channels", "Open AMQP channels.", &self.channels);
         gauge("geminga_amqp_consumers", "AMQP consumers connected to this broker.", &self.consumers);

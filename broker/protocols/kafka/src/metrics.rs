@@ -1,50 +1,39 @@
 //! The counters of the Kafka ports.
 
+use geminga_common::metrics::{Counter, Gauge};
 use geminga_common::metrics::{self, Labels, Page, Registration};
 use kafka_protocol::messages::ApiKey;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub(crate) struct Metrics {
-    connections: AtomicU64,
-    invalid_requests: AtomicU64,
+    pub(crate) connections: Gauge,
+    invalid_requests: Counter,
     served: Vec<ApiKey>,
     /// By API key.
-    requests: Vec<AtomicU64>,
+    requests: Vec<Counter>,
 }
 
-/// Counts a connection as open until it is dropped.
-pub(crate) struct OpenConnection<'a>(&'a Metrics);
 
-impl Drop for OpenConnection<'_> {
-    fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Relaxed);
-    }
-}
 
 impl Metrics {
     pub(crate) fn new(served: Vec<ApiKey>) -> Arc<Self> {
         let last_key = served.iter().map(|key| *key as usize).max().unwrap_or(0);
-        let requests = (0..=last_key).map(|_| AtomicU64::new(0)).collect();
+        let requests = (0..=last_key).map(|_| Counter::default()).collect();
         Arc::new(Self {
-            connections: AtomicU64::new(0),
-            invalid_requests: AtomicU64::new(0),
+            connections: Gauge::default(),
+            invalid_requests: Counter::default(),
             served,
             requests,
         })
     }
 
-    pub(crate) fn count_connection(&self) -> OpenConnection<'_> {
-        self.connections.fetch_add(1, Relaxed);
-        OpenConnection(self)
-    }
 
     pub(crate) fn count_request(&self, key: ApiKey) {
-        self.requests[key as usize].fetch_add(1, Relaxed);
+        self.requests[key as usize].inc();
     }
 
     pub(crate) fn count_invalid_request(&self) {
-        self.invalid_requests.fetch_add(1, Relaxed);
+        self.invalid_requests.inc();
     }
 
     /// Adds the counters to the process's metrics page until the result is dropped.
@@ -55,13 +44,12 @@ impl Metrics {
     }
 
     fn add_to(&self, page: &mut Page, labels: &Labels) {
-        let read = |counter: &AtomicU64| counter.load(Relaxed) as f64;
-        page.gauge("geminga_kafka_connections", "Open Kafka connections.", labels, read(&self.connections));
+        page.gauge("geminga_kafka_connections", "Open Kafka connections.", labels, self.connections.get() as f64);
         let help = "Kafka connections closed because of a malformed, oversized or unsupported request.";
-        page.counter("geminga_kafka_invalid_requests_total", help, labels, read(&self.invalid_requests));
+        page.counter("geminga_kafka_invalid_requests_total", help, labels, self.invalid_requests.get() as f64);
         for &key in &self.served {
             let labels = labels.with("api", format_args!("{key:?}"));
-            let count = read(&self.requests[key as usize]);
+            let count = self.requests[key as usize].get() as f64;
             page.counter("geminga_kafka_requests_total", "Kafka requests received.", &labels, count);
         }
     }

@@ -1,5 +1,6 @@
 //! Reads a client's CONNECT, authenticates it, and passes it to the owner of its session.
 
+use geminga_common::metrics::Counted;
 use crate::attempt::Attempt;
 use crate::connection::{self, Applicant};
 use crate::login::Login;
@@ -88,7 +89,7 @@ impl MqttServer {
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let deps = &self.shards.deps;
-            let _open = deps.metrics.connections.enter();
+            let _open = Counted::new(&deps.metrics.connections);
             let arrival = Arrival { address, certificate, permit, default_namespace };
             let mut wire = Wire::new(stream);
             match Box::pin(self.admit_or_refuse(&mut wire, arrival)).await {
@@ -97,7 +98,7 @@ impl MqttServer {
                         .await;
                 }
                 Some(Admitted { mut login, applicant, route: Route::Relayed(mut owner), _quota }) => {
-                    let _relayed = deps.metrics.relayed.enter();
+                    let _relayed = Counted::new(&deps.metrics.relayed);
                     return Box::pin(relay::run(deps, &mut wire, &mut owner, &applicant, login.lost())).await;
                 }
                 None => {}
@@ -112,7 +113,7 @@ impl MqttServer {
         match self.admit(wire, &mut attempt, arrival).await {
             Ok(admitted) => Some(admitted),
             Err(reason) => {
-                deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
+                deps.metrics.invalid_packets.inc_by(reason.is_invalid_packet().into());
                 deps.refuse(&attempt, &wire.output, reason);
                 None
             }

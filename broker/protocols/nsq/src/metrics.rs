@@ -1,13 +1,12 @@
 //! The counters of the NSQ protocol.
 
-use geminga_broker_rules::Counter;
+use geminga_common::metrics::{Counter, Gauge};
 use geminga_common::metrics::{Labels, Page};
 use std::sync::Arc;
 
 #[derive(Default)]
 pub(crate) struct Metrics {
-    /// Each TCP connection holds a clone.
-    pub(crate) connections: Arc<()>,
+    pub(crate) connections: Gauge,
     pub(crate) errors: Counter,
     pub(crate) received: Counter,
     pub(crate) sent: Counter,
@@ -17,7 +16,7 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn add_to(&self, page: &mut Page, labels: &Labels) {
-        let connections = (Arc::strong_count(&self.connections) - 1) as f64;
+        let connections = self.connections.get() as f64;
         page.gauge("geminga_nsq_connections", "Open connections to NSQ's TCP port.", labels, connections);
         for (name, help, counter) in [
             ("geminga_nsq_errors_total", "NSQ commands and HTTP requests that failed.", &self.errors),

@@ -58,7 +58,7 @@ impl<'a> Publishers<'a> {
             (!delay.is_zero()).then(|| cx.core().clock().wall_ms() + delay.as_millis() as u64);
         let message = |payload| Message { payload, deliver_at_ms, ..Message::default() };
         let messages: Vec<_> = bodies.into_iter().map(message).collect();
-        cx.shared.metrics.received.add(messages.len() as u64);
+        cx.shared.metrics.received.inc_by(messages.len() as u64);
         Ok(Box::pin(publisher.publish(&messages, PublishOptions::default())))
     }
 

@@ -1,5 +1,6 @@
 //! The counters of the RocketMQ protocol.
 
+use geminga_common::metrics::{self, Gauge};
 use geminga_common::metrics::{Labels, Page};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -28,21 +29,20 @@ const COUNTERS: [(&str, &str); 7] = [
 
 #[derive(Default)]
 pub(crate) struct Metrics {
-    /// Each connection holds a clone.
-    pub(crate) connections: Arc<()>,
-    counters: [AtomicU64; COUNTERS.len()],
+    pub(crate) connections: Gauge,
+    counters: [metrics::Counter; COUNTERS.len()],
 }
 
 impl Metrics {
     pub(crate) fn count(&self, counter: Counter, amount: usize) {
-        self.counters[counter as usize].fetch_add(amount as u64, Relaxed);
+        self.counters[counter as usize].inc_by(amount as u64);
     }
 
     pub(crate) fn add_to(&self, page: &mut Page, labels: &Labels) {
-        let connections = Arc::strong_count(&self.connections) - 1;
+        let connections = self.connections.get();
         page.gauge("geminga_rocketmq_connections", "Open RocketMQ connections.", labels, connections as f64);
         for ((name, help), value) in COUNTERS.into_iter().zip(&self.counters) {
-            page.counter(name, help, labels, value.load(Relaxed) as f64);
+            page.counter(name, help, labels, value.get() as f64);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The entry point for the broker.
 
+use geminga_common::metrics::Counted;
 use crate::calls::CheckBack;
 use crate::client::Deps;
 use crate::connection::Connection;
@@ -93,7 +94,7 @@ impl RocketMqServer {
         topic_changes: &'a Arc<dyn TopicChanges>,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let _counted = self.deps.metrics.connections.clone();
+            let _counted = Counted::new(&self.deps.metrics.connections);
             let peer = Peer {
                 deps: self.deps.clone(),
                 client: self.deps.core.client(&address.to_string(), "rocketmq"),

@@ -59,7 +59,7 @@ impl Confirms {
                     _ => self.completed.push((is_stored, 1)),
                 }
                 if !is_stored {
-                    metrics.refused.increment();
+                    metrics.refused.inc();
                 }
             }
             self.pending.pop_front();

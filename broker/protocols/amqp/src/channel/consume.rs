@@ -1,5 +1,6 @@
 //! `basic.consume`, `basic.cancel` and `basic.get`.
 
+use geminga_common::metrics::Counted;
 use super::context::{Context, arguments};
 use super::declare::refuse_stream;
 use super::deliveries::{Deliveries, STREAM_OFFSET, Subscriber, UNACKED_MAX, consumer_key};
@@ -98,7 +99,7 @@ pub(super) async fn consume(
     }
     let too_many =
         || ReplyCode::NotAllowed.with(format!("a connection may have {} consumers", cx.consumers.limit()));
-    let _counted = (cx.consumers.try_take(1).ok_or_else(too_many)?, cx.metrics.consumers.clone());
+    let _counted = (cx.consumers.try_take(1).ok_or_else(too_many)?, Counted::new(&cx.metrics.consumers));
     let entry = match queue {
         REPLY_TO => declare_reply_queue(cx, deliveries, no_ack).await?,
         _ => cx.queue(queue, TopicOperation::Consume).await?,

@@ -3,7 +3,7 @@
 use super::context::{Context, count};
 use crate::entry::Message;
 use crate::error::Exception;
-use crate::metrics::Gauge;
+use geminga_common::metrics::Counted;
 use crate::presence::Part;
 use crate::queue::{Consumer, Delivery, Event, Outcome, Token};
 use crate::wire::{Envelope, Value};
@@ -39,7 +39,7 @@ pub(super) struct Subscriber {
     pub(super) timeout: Option<Duration>,
     /// A stream takes no message back.
     pub(super) is_of_stream: bool,
-    pub(super) _counted: (Permit, Gauge),
+    pub(super) _counted: (Permit, Counted),
     pub(super) _listed: Part,
 }
 
@@ -253,7 +253,7 @@ impl Deliveries {
         });
         cx.writer.out.envelope(self.channel, envelope, message.exchange, message.routing_key);
         cx.writer.out.content(self.channel, counted.as_deref().unwrap_or(message.properties), message.body);
-        cx.metrics.sent.increment();
+        cx.metrics.sent.inc();
     }
 
     fn record(

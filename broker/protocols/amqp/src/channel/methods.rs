@@ -7,7 +7,7 @@ use super::declare::{self, LastQueue, Reply, unexpected};
 use super::deliveries::{Deliveries, UNACKED_MAX, Unacked};
 use super::publisher::Publisher;
 use crate::error::{Exception, ReplyCode};
-use crate::metrics::Gauge;
+use geminga_common::metrics::Counted;
 use crate::presence::Part;
 use crate::queue::{Event, Outcome};
 use crate::wire::Payload;
@@ -31,7 +31,7 @@ pub(crate) struct Channel {
     deliveries: Deliveries,
     transaction: Option<Transaction>,
     last_queue: LastQueue,
-    _counted: Gauge,
+    _counted: Counted,
     _listed: Part,
 }
 
@@ -44,7 +44,7 @@ impl Channel {
             deliveries: Deliveries::new(id),
             transaction: None,
             last_queue: LastQueue::default(),
-            _counted: cx.metrics.channels.clone(),
+            _counted: Counted::new(&cx.metrics.channels),
             _listed: cx.listed.parts.insert((id, 0), None),
         }
     }

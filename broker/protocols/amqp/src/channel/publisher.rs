@@ -43,10 +43,10 @@ impl Publisher {
         published: Published,
     ) -> Result<(), Exception> {
         self.route(cx, &published).await?;
-        cx.metrics.received.increment();
+        cx.metrics.received.inc();
         let message = || Message::decode(&published.payload).unwrap_or_default();
         if self.targets.is_empty() {
-            cx.metrics.unroutable.increment();
+            cx.metrics.unroutable.inc();
             if published.mandatory {
                 let out = &mut cx.writer.out;
                 let message = message();

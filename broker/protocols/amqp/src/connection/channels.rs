@@ -67,7 +67,7 @@ impl Channels {
     /// Closes a channel with an exception.
     pub(super) fn fail(&mut self, cx: &mut Context<'_>, id: u16, exception: &Exception, method: (u16, u16)) {
         tracing::debug!(channel = id, ?exception, "closing an AMQP channel");
-        cx.metrics.exceptions.increment();
+        cx.metrics.exceptions.inc();
         self.open.remove(&id);
         self.closing.insert(id);
         cx.writer.out.channel(id, exception.in_vhost(&cx.listed.virtual_host).channel_close(method));

@@ -1,5 +1,6 @@
 //! Admits a client to its virtual host, and runs its event loop.
 
+use geminga_common::metrics::Counted;
 use crate::publishing::SizeLimit;
 use super::channels::{Channels, OUTPUT_FULL};
 use super::handshake::{LOGIN_FRAME_MAX, Negotiated, negotiate};
@@ -44,7 +45,7 @@ pub(crate) async fn serve(
 ) {
     let core = &vhosts.core;
     let certificate = stream.peer_certificate();
-    let counted = vhosts.metrics.connections.clone();
+    let counted = Counted::new(&vhosts.metrics.connections);
     let is_tls = matches!(stream, Stream::Tls(_));
     let (read_half, write_half) = stream.into_split();
     let meter = &permit.connection().meter;
@@ -93,7 +94,7 @@ let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX, par
     let close = async {
         if let Some(exception) = exception {
             tracing::debug!(address, ?exception, "closing an AMQP connection");
-            vhosts.metrics.exceptions.increment();
+            vhosts.metrics.exceptions.inc();
             writer.out.connection(exception.connection_close(method));
             writer.flush().await?;
             while !matches!(reader.next_method().await, Err(_) | Ok(Some(AMQPMethod::CloseOk(_)))) {}

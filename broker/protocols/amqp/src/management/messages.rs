@@ -129,7 +129,7 @@ impl Messages<'_> {
         .await?;
         let payload = hide_bcc(&message).unwrap_or_else(|| message.encode());
         let is_routed = !targets.is_empty();
-        self.0.vhost.metrics.received.increment();
+        self.0.vhost.metrics.received.inc();
         let store = async {
             for queue in targets.queues {
                 copies.push(self.0.vhost.handle(&queue).publish(payload.clone()).await);
@@ -170,7 +170,7 @@ impl Messages<'_> {
         }
         let messages =
             taken.iter().map(|(delivery, remaining)| describe(delivery, *remaining, request)).collect();
-        self.0.vhost.metrics.sent.add(taken.len() as u64);
+        self.0.vhost.metrics.sent.inc_by(taken.len() as u64);
         taken.into_iter().for_each(|(delivery, _)| delivery.token.settle(outcome));
         // The next request may reach the queue on another link.
         let _settled_either_way = call(&self.0.core, handle.stats()).await;

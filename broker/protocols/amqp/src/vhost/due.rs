@@ -77,7 +77,7 @@ async fn send(vhost: &Vhost, Delivery { message: stored, .. }: Delivery) -> Opti
     let targets = vhost.route_stored(&exchange, &Message::decode(&payload)?).await.ok()?;
     let mut copies = Vec::new();
     if targets.is_empty() {
-        vhost.metrics.unroutable.increment();
+        vhost.metrics.unroutable.inc();
     }
     for queue in targets.queues {
         copies.push(vhost.handle(&queue).publish_as(Arrival::Moved, payload.clone()).await);

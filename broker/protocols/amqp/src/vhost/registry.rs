@@ -175,7 +175,7 @@ impl Protocol for Vhosts {
         letters: &'a mut Vec<DeadLetter>,
     ) -> BoxFuture<'a, ()> {
         self.register_metrics();
-        letters.iter().filter(|it| !it.is_retry).for_each(|_| self.metrics.dead_lettered.increment());
+        letters.iter().filter(|it| !it.is_retry).for_each(|_| _ = self.metrics.dead_lettered.inc());
         let vhost = self.open(queue.topic.namespace());
         let now_ms = self.core.clock().wall_ms();
         Box::pin(async move {

@@ -10,6 +10,7 @@ mod responses;
 mod routes;
 mod sasl;
 
+use geminga_common::metrics::Counted;
 use geminga_common::framed::Refusal;
 use crate::apis::{self, Handler};
 use crate::client::{Input, Output};
@@ -110,7 +111,7 @@ pub(crate) async fn serve(
 ) {
     let core = server.0.core.clone();
     let ports = server.1.clone();
-    let _open = ports.metrics.count_connection();
+    let _open = Counted::new(&ports.metrics.connections);
     let (access, logins) = Access::new(stream.peer_certificate(), permit);
     let (read, write) = stream.into_split();
     let meter = &permit.connection().meter;

@@ -80,17 +80,13 @@ impl<'a> Scanner<'a> {
         self.rest.split_off(..length).ok_or("a length exceeds the frame")
     }
 
-    fn varint(&mut self) -> Scan<usize> {
-        let mut value = 0u64;
-        for shift in [0, 7, 14, 21, 28] {
-            let byte = self.take(1)?[0];
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return u32::try_from(value).map(|value| value as usize).map_err(|_| "a varint is too large");
-            }
-        }
-        Err("a varint is too long")
-    }
+fn varint(&mut self) -> Scan<usize> {
+let before = self.rest.len();
+let value = prost::encoding::decode_varint(&mut self.rest).map_err(|_| "a varint is incomplete")?;
+// The decoder stops after five bytes, so it would read the following fields from another place.
+if before - self.rest.len() > 5 { return Err("a varint is too long"); }
+u32::try_from(value).map(|value| value as usize).map_err(|_| "a varint is too large")
+}
 
     /// Reads a signed length of `width` bytes. Null counts as 0.
     fn fixed_length(&mut self, width: usize) -> Scan<usize> {

@@ -66,7 +66,7 @@ fn answer(cx: &Context, publish: Publish, reason: Reason) -> Result<(), Reason> 
         return Ok(());
     }
     if reason != Reason::Success {
-        cx.shard.deps.metrics.refused.add(1);
+        cx.shard.deps.metrics.refused.inc();
         // Without a negative acknowledgement, only a disconnect can report that the message was not stored.
         if !(cx.connect.version == Version::V5 && publish.qos > 0 && reason.refuses_one_message()) {
             reason.unless(reason == Reason::QuotaExceeded && cx.is_subscriber()?)?;

@@ -159,7 +159,7 @@ async fn plan_flows(cx: &Context, flows: Vec<Flow>) -> Result<Vec<Result<Step, R
     let publishes = flows.iter().filter(|flow| matches!(flow, Flow::Publish { .. })).count();
     let has_acks = publishes < flows.len();
     let permission = if publishes > 0 { cx.access.publishing() } else { Publishing::Granted(Ok(())) };
-    cx.shard.deps.metrics.received.add(publishes);
+    cx.shard.deps.metrics.received.inc_by(publishes as u64);
     cx.shard.traffic.received.fetch_add(publishes as u64, Relaxed);
     let needs_session =
         flows.iter().any(|flow| !matches!(flow, Flow::Publish { message, .. } if message.qos < 2));

@@ -61,9 +61,9 @@ fn send<'a>(
             }
         }
     });
-    deps.metrics.sent.add(sent);
+    deps.metrics.sent.inc_by(sent as u64);
     cx.shard.traffic.sent.fetch_add(sent as u64, Relaxed);
-    deps.metrics.oversized.add(oversized.len());
+    deps.metrics.oversized.inc_by(oversized.len() as u64);
     for id in oversized {
         cx.with_flows(|session| session.outbound.remove(id))?;
         cx.memberships.acknowledge(id);

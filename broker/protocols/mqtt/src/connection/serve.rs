@@ -47,7 +47,7 @@ let Some(cx) = Box::pin(attach(shards, shard, &wire.output, applicant, &ended)).
     };
     cx.report_end(reason);
     tracing::debug!(client_id = ?cx.connect.client_id, ?reason, "an MQTT connection ended");
-    shards.deps.metrics.invalid_packets.add(reason.is_invalid_packet().into());
+    shards.deps.metrics.invalid_packets.inc_by(reason.is_invalid_packet().into());
     wire.output.push(|out| encode::disconnect(out, version, reason));
 }
 

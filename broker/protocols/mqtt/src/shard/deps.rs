@@ -75,8 +75,8 @@ impl Deps {
 
     /// Counts and logs a denied publish that is dropped.
     pub(crate) fn report_denied(&self, namespace: &NamespaceName, client_id: &str, topic: &str) {
-        self.metrics.refused.add(1);
-        self.metrics.denied.add(1);
+        self.metrics.refused.inc();
+        self.metrics.denied.inc();
         if let Some(suppressed) = self.denials.admit(self.core.clock().mono()) {
             tracing::warn!(%namespace, ?client_id, ?topic, suppressed, "dropped an MQTT message that its client may not publish");
         }

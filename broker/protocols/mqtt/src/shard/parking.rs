@@ -134,7 +134,7 @@ async fn park(shard: &Coordinator, log: &Log, below: &[u64], limits: HoldLimits)
 
 /// Returns whether a message was dropped.
 fn report(shard: &Coordinator, dropped: Dropped) -> bool {
-    shard.deps.metrics.dropped.add(dropped.messages as usize);
+    shard.deps.metrics.dropped.inc_by(dropped.messages);
     for subscriber in dropped.newly_full {
         tracing::warn!(
             namespace = %shard.namespace(), ?subscriber,

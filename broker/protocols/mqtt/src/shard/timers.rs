@@ -67,7 +67,7 @@ async fn finish(shard: &Coordinator, will: Will) {
             {
                 sleep(REFUSED_INTERVAL).await
             }
-            Err(_) => break shard.deps.metrics.refused.add(1),
+            Err(_) => { shard.deps.metrics.refused.inc(); break; }
             Ok(()) => break,
         }
     }

@@ -83,7 +83,7 @@ pub(crate) async fn serve(cx: Context<'_>, stream: Stream, deleter: &dyn TopicCh
     let service = service_fn(move |request| async move {
         let result = connection.lock().await.handle(request).await;
         cx.permit.set_idle();
-        Ok::<_, Infallible>(respond(result.inspect_err(|_| cx.shared.metrics.errors.increment())))
+        Ok::<_, Infallible>(respond(result.inspect_err(|_| _ = cx.shared.metrics.errors.inc())))
     });
     let mut builder = Builder::new();
     // With `half_close`, a client that disconnects does not cancel a change between two partitions.

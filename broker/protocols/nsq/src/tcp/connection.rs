@@ -1,5 +1,6 @@
 //! The event loop of a connection.
 
+use geminga_common::metrics::Counted;
 use super::consumer::{Consumer, OUTPUT_FULL};
 use super::handshake::Handshake;
 use super::transport::{Progress, Transport};
@@ -34,7 +35,7 @@ fn log_tls_failure(cx: Context<'_>, error: &io::Error) {
 
 /// Serves one connection until it ends.
 pub(crate) async fn serve(cx: Context<'_>, socket: TcpStream, tls: Option<&Acceptor>, requires_tls: bool) {
-    let _counted = cx.shared.metrics.connections.clone();
+    let _counted = Counted::new(&cx.shared.metrics.connections);
     let mut connection = Connection {
         cx,
         decoder: Decoder::new(cx.core().config().max_message()),
@@ -65,7 +66,7 @@ pub(crate) async fn serve(cx: Context<'_>, socket: TcpStream, tls: Option<&Accep
     };
     connection.consumer = None;
     if let Some(error) = connection.window.answer_all(&mut transport.out).await.err().or(error) {
-        cx.shared.metrics.errors.increment();
+        cx.shared.metrics.errors.inc();
         transport.out.error(&error);
     }
     drop(connection);

@@ -91,7 +91,7 @@ impl<'a> Consumer<'a> {
             match event {
                 Event::Delivery(delivery) => self.deliver(&delivery, now, out),
                 Event::Expired(receipt, index) => {
-                    self.cx.shared.metrics.timed_out.increment();
+                    self.cx.shared.metrics.timed_out.inc();
                     self.in_flight.remove(&MessageId::new(receipt.partition, index));
                 }
             }
@@ -108,7 +108,7 @@ impl<'a> Consumer<'a> {
         }
         let id = MessageId::new(receipt.partition, delivery.index);
         self.in_flight.insert(id, (receipt, now));
-        self.cx.shared.metrics.sent.increment();
+        self.cx.shared.metrics.sent.inc();
         out.message(id, delivery.publish_ms, receipt.attempt, &delivery.message.payload);
     }
 
@@ -127,7 +127,7 @@ impl<'a> Consumer<'a> {
             Verdict::Requeue(_) => Code::REQ_FAILED,
             Verdict::Touch => Code::TOUCH_FAILED,
         };
-        self.cx.shared.metrics.errors.increment();
+        self.cx.shared.metrics.errors.inc();
         out.error(&code.with(format!("message {} is not in flight on this connection", id.0.escape_ascii())));
     }
 
@@ -136,7 +136,7 @@ impl<'a> Consumer<'a> {
         match verdict {
             Verdict::Finish => self.receiver.queue_ack(receipt),
             Verdict::Requeue(delay) => {
-                self.cx.shared.metrics.requeued.increment();
+                self.cx.shared.metrics.requeued.inc();
                 self.receiver.release(receipt, delay)
             }
             Verdict::Touch => {
