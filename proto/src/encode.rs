@@ -4,9 +4,9 @@
 //! hand-written encoders, which write directly into the connection's output buffer without building a
 //! `BaseCommand` or allocating. Their output decodes to the same command as the generated encoder's.
 
-use prost::encoding::{encode_varint, encoded_len_varint};
 use bytes::{BufMut, BytesMut};
 use prost::Message as _;
+use prost::encoding::{encode_varint, encoded_len_varint};
 
 use crate::{
     payload::encode_payload,

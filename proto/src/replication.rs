@@ -3,7 +3,6 @@
 //! A copy names its source cluster in `replicated_from`, and its position there in a property. The metadata is
 //! rewritten field by field, so that unknown fields and properties that are not UTF-8 survive.
 
-use prost::encoding::encode_varint;
 use crate::checksum::crc32c;
 use crate::decode::DecodeError;
 use crate::encode::encode_head;
@@ -11,6 +10,7 @@ use crate::payload::MAGIC_CHECKSUM;
 use crate::pulsar::{BaseCommand, CommandSend, KeyValue, base_command::Type};
 use crate::wire::{Reader, WireType};
 use bytes::{BufMut as _, BytesMut};
+use prost::encoding::encode_varint;
 
 /// The property that holds `ledger:entry` of the original. Pulsar defines its name.
 pub const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";

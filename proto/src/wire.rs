@@ -4,8 +4,8 @@
 //! validity rules are prost's (a varint has at most ten bytes and the tenth is 0 or 1; no field number 0;
 //! groups are balanced and at most 100 deep), so that hand-written and generated decoders agree.
 
-use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use bytes::BufMut;
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use crate::decode_error::DecodeError;
 
@@ -68,10 +68,11 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-fn varint(&mut self) -> Result<u64, DecodeError> {
-let may_continue = self.rest.len() < encoded_len_varint(u64::MAX);
-decode_varint(&mut self.rest).map_err(|_| if may_continue { DecodeError::Truncated } else { DecodeError::BadVarint })
-}
+    fn varint(&mut self) -> Result<u64, DecodeError> {
+        let may_continue = self.rest.len() < encoded_len_varint(u64::MAX);
+        decode_varint(&mut self.rest)
+            .map_err(|_| if may_continue { DecodeError::Truncated } else { DecodeError::BadVarint })
+    }
 
     fn take(&mut self, n: usize) -> Result<&'a [u8], DecodeError> {
         let (head, tail) = self.rest.split_at_checked(n).ok_or(DecodeError::Truncated)?;
@@ -145,8 +146,6 @@ decode_varint(&mut self.rest).map_err(|_| if may_continue { DecodeError::Truncat
         }
     }
 }
-
-
 
 /// Length of a varint field whose number is below 16.
 #[inline]

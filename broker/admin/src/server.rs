@@ -29,6 +29,7 @@ impl HttpServer {
     pub fn new(node: Arc<Node>, metadata_url: &str, limiters: PortLimiters, amqp: AmqpServer) -> Self {
         let limiter = limiters.http.clone();
         let dispatcher = Dispatcher::new(node, metadata_url, limiters, amqp);
+        dispatcher.core.rpc().describe::<crate::forward::envelope::ResponseHead>();
         dispatcher.core.rpc().serve_calls(&dispatcher, dispatch::handle_forwarded);
         geminga_broker_websocket::gateway::serve_channels(&dispatcher.core);
         Self { dispatcher, limiter }

@@ -1,6 +1,5 @@
 //! The services that all sessions of a broker share.
 
-use geminga_common::framed::ReceiveBudget;
 use crate::bridge::Bridge;
 use crate::cluster::Cluster;
 use crate::groups::GroupSource;
@@ -11,6 +10,7 @@ use geminga_bookie_client::ledgers::StoreFailure;
 use geminga_broker_auth::Gate;
 use geminga_broker_catalog::{Changes, NamespaceError, Namespaces, TopicLists};
 use geminga_broker_cluster::{Addresses, Directory};
+use geminga_broker_rpc::Encoding;
 use geminga_broker_rpc::Rpc;
 use geminga_broker_rules::quota::Arrival;
 use geminga_broker_rules::{BrokerClient, Client, Config, TopicError};
@@ -18,6 +18,7 @@ use geminga_broker_schema::SchemaRegistry;
 use geminga_broker_topic::loading::{self, Deps, IsDiskFull, Plugins, Started, Topics};
 use geminga_broker_topic::slow_store::StorageTimer;
 use geminga_common::clock::Clock;
+use geminga_common::framed::ReceiveBudget;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{NamespaceName, TenantName};
 use geminga_common::tasks::TaskGroup;
@@ -49,7 +50,7 @@ pub struct Core {
     inventory: Inventory,
     bridge: Bridge,
     size_limits: SizeLimits,
-receive_budget: Arc<ReceiveBudget>,
+    receive_budget: Arc<ReceiveBudget>,
     metadata_file: Option<PathBuf>,
     tenant_pool: TenantPool,
 }
@@ -102,8 +103,12 @@ impl Core {
             peers,
             is_disk_full: deps.full,
             size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
-            receive_budget: ReceiveBudget::new(config.publish_budget.0 as usize, RECEIVE_RESERVE_MIN.max(4 * config.max_entry()), deps.clock.clone()),
-metadata_file: deps.metadata_file,
+            receive_budget: ReceiveBudget::new(
+                config.publish_budget.0 as usize,
+                RECEIVE_RESERVE_MIN.max(4 * config.max_entry()),
+                deps.clock.clone(),
+            ),
+            metadata_file: deps.metadata_file,
             tenant_pool,
         });
         Ok((core, internals))
@@ -255,6 +260,12 @@ metadata_file: deps.metadata_file,
         self.topics.context.level.allows(needed)
     }
 
+    /// The encoding that all brokers of the cluster read.
+    #[must_use]
+    pub fn encoding(&self) -> Encoding {
+        Encoding::for_level(|level| self.has_level(level))
+    }
+
     /// The id of this broker process, which changes with each start.
     #[must_use]
     pub fn process(&self) -> u64 {
@@ -290,7 +301,9 @@ metadata_file: deps.metadata_file,
         &self.size_limits
     }
 
-/// The memory for the partly received frames of all protocols.
-#[must_use]
-pub fn receive_budget(&self) -> &Arc<ReceiveBudget> { &self.receive_budget }
+    /// The memory for the partly received frames of all protocols.
+    #[must_use]
+    pub fn receive_budget(&self) -> &Arc<ReceiveBudget> {
+        &self.receive_budget
+    }
 }

@@ -10,9 +10,13 @@ use futures::future::BoxFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_catalog::NamespaceError;
+use geminga_broker_cluster::ownership::Member;
+use geminga_broker_cluster::placement::requests::Status;
+use geminga_broker_cluster::placement::{BrokerLoad, BundleError};
 use geminga_broker_gateway::cluster::Cluster;
 use geminga_broker_gateway::{Core, Internals, Owners};
 use geminga_broker_rules::Config;
+use geminga_broker_rules::quota;
 use geminga_broker_topic::loading::{Deps, Plugins, Topics};
 use geminga_common::metadata::MetaError;
 use geminga_common::names::{NamespaceName, TenantName};
@@ -56,6 +60,9 @@ impl Node {
             let (core, Internals { topics, cluster, isolated }) = Core::start(config, deps, plugins).await?;
             let usage = UsageTracker::start(topics.clone(), in_cluster).await?;
             let balancing = Balancing::new(topics.clone(), cluster.clone(), isolated);
+            // The answers to control calls, and the calls about quotas, which only a cluster serves.
+            core.rpc().describe::<(Status, BrokerLoad, Member, BundleError)>();
+            core.rpc().describe::<quota::peers::Request>();
             core.rpc().serve_calls(&balancing, |balancing, request, _| async move {
                 Some(balancing.handle(request).await)
             });

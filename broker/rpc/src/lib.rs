@@ -7,7 +7,7 @@
 //! | `node` | a broker's handlers, calls and streams |
 //! | `stream`, [`mailbox`], `remote` | the ends of a stream and their credit; a stream across connections |
 //! | `departure` | ends calls, streams and relays when their peer leaves the cluster |
-//! | `header`, `message`, `protobuf` | the contents of frames |
+//! | `header`, `message`, `protobuf`, `encoding` | the contents of frames |
 //! | `transport` | the traits of the network and of the membership |
 //! | `client`, `pool`, `server`, `frame` | the link: TCP connections, with mutual TLS if the cluster has a CA |
 //! | `handshake`, `secret` | the proof that a peer belongs to the cluster |
@@ -15,6 +15,7 @@
 mod channel;
 mod client;
 mod departure;
+mod encoding;
 mod frame;
 mod handshake;
 mod header;
@@ -37,10 +38,11 @@ mod transport;
 
 pub use channel::Channel;
 pub use client::Link;
+pub use encoding::{Encoding, read_greeting};
 pub use handshake::{Identity, LinkTls, Service};
 pub use header::{Caller, Kind};
 pub use message::{Message, Prost, Wire, WithBody, decode_call, encode_answer};
-pub use node::{Call, Incoming, Opaque, Rpc};
+pub use node::{Call, Incoming, Rpc};
 pub use requests::{Client, Requests, Room, Window};
 pub use retry::retry;
 pub use router::{Key, RouteError, Router};

@@ -86,6 +86,9 @@ fn take_bytes(tag: u32, frame: &mut Bytes) -> Option<Bytes> {
 
 /// A [`Message`] or a [`Prost`] message.
 pub trait Wire: Send + Sized + 'static {
+    /// The part that serde describes.
+    type Described: DeserializeOwned;
+
     /// Appends the contents of the message's frame.
     fn put(&mut self, out: &mut Vec<u8>);
 
@@ -97,6 +100,8 @@ pub trait Wire: Send + Sized + 'static {
 }
 
 impl<T: Message> Wire for T {
+    type Described = T;
+
     fn put(&mut self, out: &mut Vec<u8>) {
         encode(MESSAGE, self, out);
         self.payloads(&mut |payload| put_bytes(PAYLOAD, payload, out));
@@ -118,6 +123,8 @@ impl<T: Message> Wire for T {
 }
 
 impl<T: prost::Message + Default + 'static> Wire for Prost<T> {
+    type Described = ();
+
     fn put(&mut self, out: &mut Vec<u8>) {
         prost::encoding::message::encode(MESSAGE, &self.0, out);
     }

@@ -3,7 +3,10 @@
 use crate::departure::{GRACE, Relayed, departure, until};
 use crate::handshake::Service;
 use crate::header::{Caller, Header, Kind};
+use crate::message::Wire;
 use crate::message::{HEADER, decode_call, put_call};
+#[cfg(feature = "test-util")]
+use crate::protobuf::schema::Schema;
 use crate::protobuf::{decode, encode};
 use crate::remote::{self, Outbox, Remote};
 use crate::stream::{Opening, Sender, Stream};
@@ -39,14 +42,6 @@ pub trait Call: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn is_for_any_broker(&self) -> bool {
         false
     }
-}
-
-/// A request to a state table. It and its answer are payloads, which the table's protocol encodes.
-#[derive(Serialize, serde::Deserialize)]
-pub struct Opaque;
-
-impl Call for Opaque {
-    const KIND: Kind = Kind::Table;
 }
 
 /// The details of a call from another broker.
@@ -110,6 +105,8 @@ pub struct Rpc {
     handlers: RwLock<HashMap<Kind, Handler>>,
     /// Takes the next connection of each stream from another broker.
     accepted: Mutex<HashMap<(u64, u64), mpsc::Sender<PeerStream>>>,
+    #[cfg(feature = "test-util")]
+    described: Mutex<Vec<fn(&mut Schema)>>,
 }
 
 impl Rpc {
@@ -125,7 +122,23 @@ impl Rpc {
             streams_opened: Default::default(),
             handlers: Default::default(),
             accepted: Default::default(),
+            #[cfg(feature = "test-util")]
+            described: Mutex::new(vec![Schema::add::<Header>, Schema::add::<remote::Signal>]),
         })
+    }
+
+    /// Names a type that `messages.txt` must list. Serving a call or stream does that for all but the answers of calls.
+    pub fn describe<T: DeserializeOwned>(&self) {
+        #[cfg(feature = "test-util")]
+        self.described.lock().push(Schema::add::<T>);
+    }
+
+    /// The field numbers of the described types, in the form of `messages.txt`.
+    #[cfg(feature = "test-util")]
+    pub fn schema(&self) -> String {
+        let mut schema = Schema::new();
+        self.described.lock().iter().for_each(|add| add(&mut schema));
+        schema.to_string()
     }
 
     /// Answers the calls of one type. `None` closes the caller's connection.
@@ -143,6 +156,7 @@ impl Rpc {
             let (request, body) = it.message()?;
             Some(answer(target.upgrade()?, request, Incoming { caller: it.header.caller, body }).boxed())
         };
+        self.describe::<Q>();
         self.handlers.write().insert(Q::KIND, Handler::Call(Arc::new(handler)));
     }
 
@@ -167,6 +181,9 @@ impl Rpc {
             let commands = attach((it.header.caller, open, notices))?;
             Some(commands.map(move |to| Remote::new(outbox, O::KEEPS_PAYLOADS, to)).boxed())
         };
+        self.describe::<O>();
+        self.describe::<<O::Command as Wire>::Described>();
+        self.describe::<<O::Notice as Wire>::Described>();
         self.handlers.write().insert(O::KIND, Handler::Stream(Arc::new(accept), local));
     }
 
@@ -284,11 +301,6 @@ impl Rpc {
             if request.is_for_any_broker() { call } else { self.while_registered(address, call) }.await?;
         let malformed = || CallError::NoAnswer("the response is malformed".to_owned());
         decode_call(answer).ok_or_else(malformed)
-    }
-
-    /// Sends an [`Opaque`] request once.
-    pub async fn call(&self, address: &str, request: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
-        self.ask_with(address, None, &Opaque, &request, timeout).await.map(|((), answer)| answer)
     }
 
     async fn dial(

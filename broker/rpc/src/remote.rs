@@ -32,7 +32,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Serialize, Deserialize)]
-enum Signal {
+pub(crate) enum Signal {
     /// The total size of the received frames, other than credits.
     Credit(u64),
     /// No message follows. At the start of a connection: the stream is unknown.

@@ -13,10 +13,12 @@ use geminga_broker_gateway::state_table::{Coordinator, Shard, StateTable};
 use geminga_broker_kafka::KafkaFormat;
 use geminga_broker_node::testing::topic;
 use geminga_broker_pulsar::PulsarFormat;
+use geminga_broker_rpc::Encoding;
 use geminga_broker_rules::format::{EntryFormat as _, Record};
 use geminga_broker_rules::transaction::{Outcome, ProducerTransaction};
 use geminga_broker_rules::{Bounds, Reply, TopicError};
 use geminga_broker_topic::table::ShardId;
+use geminga_broker_topic::table::TransactionQuery;
 use geminga_broker_topic::testing::Recorder;
 use geminga_broker_topic::{BatchRefusal, LogQuery, LogReader, NewBatch};
 use geminga_common::ids::MessageIndex;
@@ -224,9 +226,14 @@ struct Decider(Arc<Shard>);
 
 impl Coordinator for Decider {
     type Summary = ();
+    type Request = TransactionQuery;
 
-    fn call(self: Arc<Self>, _: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
-        Box::pin(async { Ok("[]".into()) })
+    fn call(
+        self: Arc<Self>,
+        _: TransactionQuery,
+        encoding: Encoding,
+    ) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+        Box::pin(async move { Ok(encoding.encode(&Vec::<()>::new())) })
     }
 }
 

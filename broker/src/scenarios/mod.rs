@@ -11,6 +11,7 @@ mod delayed_delivery;
 mod filters;
 mod health;
 mod indexed;
+mod messages;
 mod publish_order;
 mod rates;
 mod replication;

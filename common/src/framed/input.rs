@@ -16,7 +16,11 @@ pub struct Input {
 
 impl Input {
     /// Reads once, after reserving at most `reserve_max` more bytes. Returns 0 at the end of the stream. Cancel-safe.
-    pub async fn read(&mut self, socket: &mut (impl AsyncRead + Unpin), reserve_max: usize) -> io::Result<usize> {
+    pub async fn read(
+        &mut self,
+        socket: &mut (impl AsyncRead + Unpin),
+        reserve_max: usize,
+    ) -> io::Result<usize> {
         self.bytes.reserve((2 * self.last_read).max(READ_MIN).min(reserve_max));
         self.last_read = socket.read_buf(&mut self.bytes).await?;
         Ok(self.last_read)

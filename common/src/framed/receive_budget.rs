@@ -26,7 +26,9 @@ const DEFAULT_RATE_MIN: usize = 64 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
     /// The frame arrives slowly while the limit is exceeded.
-    #[error("a large message arrived too slowly while incomplete messages of all clients exceeded broker.publish_budget")]
+    #[error(
+        "a large message arrived too slowly while incomplete messages of all clients exceeded broker.publish_budget"
+    )]
     TooSlow,
     /// The frame exceeds the connection's allowance, and the reserve is used up.
     #[error("the large incomplete requests of all clients exceed their memory limit")]
@@ -210,7 +212,12 @@ mod tests {
         ReceiveBudget::new(limit, 4 * MIB, Arc::new(SystemClock::new()))
     }
 
-    async fn receive(frame: &mut PartialFrame, memory: usize, rate: usize, seconds: u32) -> Result<(), Refusal> {
+    async fn receive(
+        frame: &mut PartialFrame,
+        memory: usize,
+        rate: usize,
+        seconds: u32,
+    ) -> Result<(), Refusal> {
         for _ in 0..seconds {
             let read = async {
                 sleep(Duration::from_secs(1)).await;
@@ -224,9 +231,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_connections_are_closed_until_the_rest_fit() {
         let budget = budget(3 * MIB);
-        let results = join_all([DEFAULT_RATE_MIN, 1, 1, 1, 1].map(async |rate| {
-            receive(&mut budget.connection("client", MIB), MIB, rate, 60).await
-        }))
+        let results = join_all(
+            [DEFAULT_RATE_MIN, 1, 1, 1, 1]
+                .map(async |rate| receive(&mut budget.connection("client", MIB), MIB, rate, 60).await),
+        )
         .await;
         assert_eq!(results[0], Ok(()));
         assert_eq!(results.iter().filter(|it| **it == Err(Refusal::TooSlow)).count(), 2);

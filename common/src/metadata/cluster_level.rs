@@ -53,6 +53,9 @@ impl Level {
     /// The level from which a policy can shorten the age of a stream, and Mosquitto's password hashes may be stored.
     pub const MIGRATION: Self = Self::TENANT_ISOLATION;
 
+    /// The level from which calls between brokers contain no JSON.
+    pub const BINARY_CALLS: Self = Self(8);
+
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]
     pub fn encode(self) -> Bytes {

@@ -13,11 +13,11 @@ mod summary;
 
 pub use calls::{CallMetrics, CallNames};
 pub use counted::Counted;
-pub use prometheus_client::metrics::counter::Counter;
-pub use prometheus_client::metrics::gauge::Gauge;
 pub use histogram::{HistogramSnapshot, LatencyHistogram, SizeHistogram};
 pub use page::{Labels, Metric, Page};
 pub use process::{add_connections, add_process, cpu_seconds};
 pub use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
+pub use prometheus_client::metrics::counter::Counter;
+pub use prometheus_client::metrics::gauge::Gauge;
 pub use sources::{Registration, add_registered, register};
 pub use summary::{LatencySummary, SummaryNames};

@@ -15,14 +15,17 @@ use futures::future::BoxFuture;
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_cluster::ownership::{BundleOwner, Grant, Member};
 use geminga_broker_cluster::placement::Assigner;
+use geminga_broker_rpc::Encoding;
 use geminga_broker_rules::{Bounds, TopicError};
 use geminga_broker_topic::loading::Topics;
+use geminga_broker_topic::table::ShardRequest;
 use geminga_broker_topic::table::{Host, Rows, ShardId};
 use geminga_broker_topic::unloaded_stats::{LEAD, Schedule};
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::names::{Bundle, TopicName};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -50,6 +53,9 @@ pub trait Coordinator: Send + Sync + 'static {
     /// The part of a released shard that stays in memory.
     type Summary: Clone + Send;
 
+    /// The requests that it answers; `()` if it is reached only through streams.
+    type Request: ShardRequest;
+
     /// Whether the rows are consumer groups, whose lag is measured even if no client loads their shard.
     const HOLDS_GROUPS: bool = false;
 
@@ -63,7 +69,12 @@ pub trait Coordinator: Send + Sync + 'static {
     }
 
     /// Answers a request from [`StateTable::call`], which any broker may have sent. Callers are already authorized.
-    fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>>;
+    /// The answer must have the given encoding.
+    fn call(self: Arc<Self>, _: Self::Request, _: Encoding) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+        Box::pin(async {
+            Err(TopicError::NotAllowed("this table takes requests only on streams".to_owned()))
+        })
+    }
 }
 
 type Start<C> = Box<dyn Fn(Arc<Shard>, Rows) -> Result<Arc<C>, TopicError> + Send + Sync>;
@@ -138,6 +149,7 @@ impl<C: Coordinator> StateTable<C> {
         if C::HOLDS_GROUPS {
             core.topics.context.unloaded.group_table.get_or_init(|| table);
         }
+        core.rpc().describe::<C::Request>();
         core.topics.context.tables.register(table, Arc::downgrade(&this) as Weak<dyn Host>);
         this
     }
@@ -341,7 +353,11 @@ impl<C: Coordinator> StateTable<C> {
 
     /// Sends a request to a shard's coordinator on any broker, once. After an error, it may or may not have had
     /// its effect. Errors of another broker arrive as [`TopicError::NotReady`].
-    pub async fn call(&self, id: &ShardId, request: Bytes) -> Result<Bytes, TopicError> {
+    pub async fn call<A: DeserializeOwned>(
+        &self,
+        id: &ShardId,
+        request: &C::Request,
+    ) -> Result<A, TopicError> {
         self.topics.context.tables.call(id, request).await
     }
 }
@@ -351,6 +367,10 @@ impl<C: Coordinator> Host for StateTable<C> {
         self.shards.lock().loaded.len()
     }
 
+    fn encoding(&self) -> Encoding {
+        Encoding::for_level(|level| self.topics.context.level.allows(level))
+    }
+
     fn assigner(&self) -> Option<&Assigner> {
         self.topics.bundles.assigner.as_deref()
     }
@@ -358,7 +378,10 @@ impl<C: Coordinator> Host for StateTable<C> {
     fn call_local<'a>(&'a self, id: &'a ShardId, request: Bytes) -> BoxFuture<'a, Result<Bytes, TopicError>> {
         Box::pin(async move {
             let held = self.local(id).await?;
-            Arc::clone(&held).call(request).await
+            let malformed = || TopicError::NotAllowed("the request to a shard is malformed".into());
+            Arc::clone(&held)
+                .call(C::Request::decode(&request).ok_or_else(malformed)?, Encoding::of(&request))
+                .await
         })
     }
 }

@@ -26,6 +26,7 @@ use geminga_broker_storage::managed_ledger::side::{Purpose, SideLedger};
 use geminga_broker_storage::managed_ledger::state::State;
 use geminga_broker_topic::export;
 use geminga_broker_topic::loading::Topics;
+use geminga_broker_topic::table::TransactionQuery;
 use geminga_broker_topic::table::{SHARDS, ShardId};
 use geminga_common::ids::{LedgerId, TopicId, TransactionId};
 use geminga_common::metadata::Record;
@@ -133,10 +134,12 @@ impl<'a> Snapshot<'a> {
         if let Some((table, it)) = table.zip(ProducerTransaction::of(id)) {
             let index = (it.producer % u64::from(SHARDS)) as u32;
             let shard = ShardId { namespace: self.grant.bundle.namespace.clone(), table, index };
-            // The shard answers with a JSON boolean.
-            let question = serde_json::json!({ "is_committed": id }).to_string();
-            return match context.tables.call(&shard, question.into()).await {
-                Ok(answer) => Ok((answer == "true").then_some(id)),
+            return match context
+                .tables
+                .call::<bool>(&shard, &TransactionQuery::Committed { is_committed: id })
+                .await
+            {
+                Ok(is_committed) => Ok(is_committed.then_some(id)),
                 // The protocol does not run on this broker, so no decision is being sent.
                 Err(_) if !context.tables.hosts(table) => Ok(None),
                 Err(error) => Err(error),

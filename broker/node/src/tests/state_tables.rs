@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_gateway::state_table::*;
+use geminga_broker_rpc::Encoding;
 use geminga_broker_rules::TopicError;
 use geminga_broker_topic::table::ShardId;
 use geminga_common::names::NamespaceName;
@@ -22,18 +23,24 @@ struct Counter {
     due_ms: Mutex<Option<u64>>,
 }
 
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Key(String);
+
+impl geminga_broker_topic::table::ShardRequest for Key {}
+
 impl Coordinator for Counter {
     type Summary = usize;
+    type Request = Key;
 
     fn idle(&self) -> Option<Idle<usize>> {
         Some(Idle { due_ms: *self.due_ms.lock(), summary: *self.count.lock() })
     }
 
-    fn call(self: Arc<Self>, key: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+    fn call(self: Arc<Self>, key: Key, encoding: Encoding) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         *self.count.lock() += 1;
-        Box::pin(
-            async move { self.shard.write(vec![(key, Some("row".into()))]).await.map(|()| Bytes::new()) },
-        )
+        Box::pin(async move {
+            self.shard.write(vec![(key.0.into(), Some("row".into()))]).await.map(|()| encoding.encode(&()))
+        })
     }
 }
 
@@ -52,7 +59,8 @@ async fn start() -> (Arc<Node>, Arc<StateTable<Counter>>, ShardId) {
 async fn requests_around_the_release_lose_nothing() {
     let (node, table, id) = start().await;
     for pause_ms in (IDLE_MS - 3..IDLE_MS + 4).chain([4 * IDLE_MS]) {
-        let [one, other] = ["a", "b"].map(|it| table.call(&id, format!("{it}{pause_ms}").into()));
+        let keys = ["a", "b"].map(|it| Key(format!("{it}{pause_ms}")));
+        let [one, other] = keys.each_ref().map(|key| table.call::<()>(&id, key));
         tokio::try_join!(one, other).unwrap();
         elapse(pause_ms).await;
     }
@@ -70,7 +78,7 @@ async fn a_shard_stays_while_it_is_held_and_returns_for_its_deadline() {
     let old = Arc::clone(&held);
     drop(held);
     elapse(3 * IDLE_MS).await;
-    assert!(table.peek(&id).is_none() && old.call("late".into()).await.is_err());
+    assert!(table.peek(&id).is_none() && old.call(Key("late".into()), Encoding::Protobuf).await.is_err());
     elapse(IDLE_MS - 1).await;
     assert_eq!(*table.peek(&id).unwrap().count.lock(), 0);
 }

@@ -2,8 +2,6 @@
 
 use geminga_common::metrics::{Counter, Gauge};
 use geminga_common::metrics::{Labels, Page};
-use std::sync::Arc;
-
 
 #[derive(Default)]
 pub(crate) struct Metrics {
@@ -20,8 +18,7 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn add_to(&self, page: &mut Page, labels: &Labels) {
-        let mut gauge =
-            |name, help, gauge: &Gauge| page.gauge(name, help, labels, gauge.get() as f64);
+        let mut gauge = |name, help, gauge: &Gauge| page.gauge(name, help, labels, gauge.get() as f64);
         gauge("geminga_amqp_connections", "Open AMQP connections.", &self.connections);
         gauge("geminga_amqp_channels", "Open AMQP channels.", &self.channels);
         gauge("geminga_amqp_consumers", "AMQP consumers connected to this broker.", &self.consumers);

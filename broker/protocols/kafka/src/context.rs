@@ -13,7 +13,6 @@ use geminga_broker_catalog::acls::Operation;
 use geminga_broker_gateway::topic_changes::TopicChanges;
 use geminga_broker_gateway::{Core, Session};
 use geminga_broker_rules::Client;
-use geminga_common::budget::Budget;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::{NamespaceName, TopicName};
 use kafka_protocol::ResponseError;

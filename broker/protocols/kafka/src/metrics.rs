@@ -1,7 +1,7 @@
 //! The counters of the Kafka ports.
 
-use geminga_common::metrics::{Counter, Gauge};
 use geminga_common::metrics::{self, Labels, Page, Registration};
+use geminga_common::metrics::{Counter, Gauge};
 use kafka_protocol::messages::ApiKey;
 use std::sync::Arc;
 
@@ -12,8 +12,6 @@ pub(crate) struct Metrics {
     /// By API key.
     requests: Vec<Counter>,
 }
-
-
 
 impl Metrics {
     pub(crate) fn new(served: Vec<ApiKey>) -> Arc<Self> {
@@ -26,7 +24,6 @@ impl Metrics {
             requests,
         })
     }
-
 
     pub(crate) fn count_request(&self, key: ApiKey) {
         self.requests[key as usize].inc();
@@ -44,9 +41,19 @@ impl Metrics {
     }
 
     fn add_to(&self, page: &mut Page, labels: &Labels) {
-        page.gauge("geminga_kafka_connections", "Open Kafka connections.", labels, self.connections.get() as f64);
+        page.gauge(
+            "geminga_kafka_connections",
+            "Open Kafka connections.",
+            labels,
+            self.connections.get() as f64,
+        );
         let help = "Kafka connections closed because of a malformed, oversized or unsupported request.";
-        page.counter("geminga_kafka_invalid_requests_total", help, labels, self.invalid_requests.get() as f64);
+        page.counter(
+            "geminga_kafka_invalid_requests_total",
+            help,
+            labels,
+            self.invalid_requests.get() as f64,
+        );
         for &key in &self.served {
             let labels = labels.with("api", format_args!("{key:?}"));
             let count = self.requests[key as usize].get() as f64;

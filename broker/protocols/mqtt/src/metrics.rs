@@ -2,11 +2,6 @@
 
 use geminga_common::metrics::{Counter, Gauge};
 use geminga_common::metrics::{Labels, Page};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
-
-
-
 
 #[derive(Default)]
 pub(crate) struct Metrics {
@@ -23,7 +18,12 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn add_to(&self, page: &mut Page, labels: &Labels, sessions: usize) {
-        page.gauge("geminga_mqtt_connections", "Open MQTT connections.", labels, self.connections.get() as f64);
+        page.gauge(
+            "geminga_mqtt_connections",
+            "Open MQTT connections.",
+            labels,
+            self.connections.get() as f64,
+        );
         let help = "MQTT connections that this broker relays to the owner of their session.";
         page.gauge("geminga_mqtt_relayed_connections", help, labels, self.relayed.get() as f64);
         page.gauge("geminga_mqtt_sessions", "MQTT sessions on this broker.", labels, sessions as f64);
@@ -36,7 +36,12 @@ impl Metrics {
         let help =
             "MQTT messages that their client may not publish, and that were dropped without telling it.";
         page.counter("geminga_mqtt_messages_denied_total", help, labels, self.denied.get() as f64);
-        page.counter("geminga_mqtt_messages_sent_total", "PUBLISH packets sent.", labels, self.sent.get() as f64);
+        page.counter(
+            "geminga_mqtt_messages_sent_total",
+            "PUBLISH packets sent.",
+            labels,
+            self.sent.get() as f64,
+        );
         let help = "MQTT messages skipped because they exceed a subscriber's Maximum Packet Size.";
         page.counter("geminga_mqtt_messages_oversized_total", help, labels, self.oversized.get() as f64);
         let help = "MQTT messages dropped from the full queues of sessions that have been offline for too long, or hold too much.";

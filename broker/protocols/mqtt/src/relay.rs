@@ -1,6 +1,6 @@
 //! Relays a client to the broker that owns its session, because MQTT clients cannot be redirected.
 //!
-//! The client's broker sends a length (4 bytes, big endian) and a [`Hello`] as JSON. The owner answers with one
+//! The client's broker sends a [`Hello`]. The owner answers with one
 //! byte, or closes the stream if it does not own the shard. The packets after CONNECT then follow unchanged. The
 //! credentials stay on the client's broker, which monitors them.
 
@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_gateway::idle::Held;
 use geminga_broker_gateway::{Core, Session};
+use geminga_broker_rpc::read_greeting;
 use geminga_broker_rpc::{Caller, Kind, PeerStream};
 use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
@@ -23,12 +24,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-const HELLO_BYTES_MAX: usize = 1 << 20;
 /// How long the owner may take to read the last packets of a client that has left.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
-struct Hello {
+pub(crate) struct Hello {
     caller: Caller,
     namespace: NamespaceName,
     address: String,
@@ -44,10 +44,8 @@ pub(crate) async fn open(core: &Core, owner: &Member, applicant: &Applicant) -> 
         address: address.clone(),
         connect: connect.clone(),
     };
-    let hello = serde_json::to_vec(&hello).ok()?;
     let mut stream = core.rpc().relay(Kind::MqttClient, &owner.id).await.ok()?;
-    stream.write_all(&[&(hello.len() as u32).to_be_bytes()[..], &hello].concat()).await.ok()?;
-    stream.flush().await.ok()?;
+    core.encoding().greet(&mut stream, &hello).await.ok()?;
     stream.read_u8().await.ok()?;
     Some(Wire::new(stream))
 }
@@ -119,10 +117,7 @@ pub(crate) fn serve(shards: Arc<Shards>, mut stream: PeerStream) -> BoxFuture<'s
 }
 
 async fn accept(shards: &Shards, stream: &mut PeerStream) -> Option<(Held<Coordinator>, Box<Applicant>)> {
-    let length = Some(stream.read_u32().await.ok()? as usize).filter(|length| *length <= HELLO_BYTES_MAX)?;
-    let mut hello = vec![0; length];
-    stream.read_exact(&mut hello).await.ok()?;
-    let Hello { caller, namespace, address, connect } = serde_json::from_slice(&hello).ok()?;
+    let Hello { caller, namespace, address, connect } = read_greeting(stream).await?;
     let access =
         Access::new(Session::of_caller(&shards.deps.core, caller).await.ok()?, namespace, &connect.client_id)
             .ok()?;

@@ -1,6 +1,5 @@
 //! Reads a client's CONNECT, authenticates it, and passes it to the owner of its session.
 
-use geminga_common::metrics::Counted;
 use crate::attempt::Attempt;
 use crate::connection::{self, Applicant};
 use crate::login::Login;
@@ -15,6 +14,7 @@ use geminga_broker_gateway::idle::Held;
 use geminga_broker_rpc::{Kind, PeerStream};
 use geminga_broker_rules::{Client, TopicError};
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::metrics::Counted;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::{PeerCertificate, Stream};
 use std::net::SocketAddr;
@@ -58,6 +58,7 @@ impl MqttServer {
     #[must_use]
     pub fn start(core: &Arc<Core>) -> Self {
         let shards = Shards::start(core);
+        core.rpc().describe::<relay::Hello>();
         core.rpc().serve_relays(Kind::MqttClient, &shards, relay::serve);
         core.rpc().serve_in_tasks(&shards, |shards, _, join: group_link::Join, stream| {
             group_link::serve(shards, join, stream)

@@ -2,7 +2,6 @@
 
 use geminga_common::metrics::{Counter, Gauge};
 use geminga_common::metrics::{Labels, Page};
-use std::sync::Arc;
 
 #[derive(Default)]
 pub(crate) struct Metrics {

@@ -10,7 +10,6 @@ use crate::context::{Context, End};
 use crate::input::Input;
 use crate::keepalive::{Keepalive, Verdict};
 use crate::outbox::UNREAD_MAX;
-use geminga_common::framed::PartialFrame;
 use crate::peer::Peer;
 use crate::relay::{Origin, Relay};
 use crate::send::SendBuffer;
@@ -19,6 +18,7 @@ use futures::future::OptionFuture;
 use geminga_broker_auth::AuthError;
 use geminga_broker_gateway::{Core, Session};
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::framed::PartialFrame;
 use geminga_common::ids::RequestId;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::low_priority::LowPriorityPool;
@@ -57,14 +57,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(core: Arc<Core>, catch_up: LowPriorityPool, relay: Option<Relay>) -> Self {
-        
-        Self {
-            core,
-            catch_up,
-            relay,
-            violation_log: LogLimiter::default(),
-            relay_log: LogLimiter::default(),
-        }
+        Self { core, catch_up, relay, violation_log: LogLimiter::default(), relay_log: LogLimiter::default() }
     }
 
     fn log_end(&self, peer: &Peer, address: SocketAddr, end: &End) {
@@ -83,7 +76,6 @@ impl Shared {
                 "closed a connection for invalid data. Check that the client speaks the Pulsar protocol, and uses TLS only on the TLS port."
             );
         }
-        
     }
 }
 
@@ -115,7 +107,9 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin, p
             listed: permit.connection().clone(),
         },
         input: Input::new(),
-        partial_frame: core.receive_budget().connection(&address.to_string(), core.config().max_message() + FRAME_SLACK),
+        partial_frame: core
+            .receive_budget()
+            .connection(&address.to_string(), core.config().max_message() + FRAME_SLACK),
         sends: SendBuffer::default(),
         permit,
         origin,

@@ -1,11 +1,11 @@
 //! What command handlers work with, and the reasons for which a connection ends.
 
-use geminga_common::framed::Refusal;
 use crate::peer::Peer;
 use crate::relay::{RelayError, Upstream};
 use geminga_broker_auth::AuthError;
 use geminga_broker_gateway::{Core, Session};
 use geminga_broker_rules::TopicError;
+use geminga_common::framed::Refusal;
 use geminga_common::names::TopicName;
 use geminga_common::open_connection::OpenConnection;
 use geminga_common::tasks::OnFailure;
@@ -82,7 +82,7 @@ pub(crate) enum End {
     #[error("the client did not answer a keep-alive PING")]
     Silent,
     #[error(transparent)]
-Refused(Refusal),
+    Refused(Refusal),
 }
 
 /// Converts the value of a protobuf enum field. An unknown value is refused instead of being read as the default.

@@ -3,12 +3,11 @@
 //! The queue has no limit of its own: consumers wait in the [`WriteScheduler`], and the connection stops reading requests
 //! while too many responses are unread.
 
-use geminga_common::framed::Output;
 use crate::write_scheduler::{Reservation, WRITABLE_BYTES, WriteScheduler};
 use bytes::{Bytes, BytesMut};
 use geminga_broker_topic::{Wake, WriteGrant};
+use geminga_common::framed::Output;
 use parking_lot::Mutex;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{Notify, oneshot};
@@ -94,7 +93,8 @@ impl Outbox {
     /// it.
     pub(crate) fn is_writable_or_wait(&self, bytes: usize, wake: &dyn Fn() -> Wake) -> bool {
         let mut queue = self.queue.lock();
-        let is_full = !queue.closed && (queue.frames.len() >= WRITABLE_BYTES || queue.scheduler.has_writers());
+        let is_full =
+            !queue.closed && (queue.frames.len() >= WRITABLE_BYTES || queue.scheduler.has_writers());
         if is_full {
             queue.scheduler.enqueue(Reservation { bytes, for_read: false }, wake());
         }
@@ -199,7 +199,9 @@ impl Outbox {
 impl Push<'_> {
     /// Queues one small frame.
     pub(crate) fn frame(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        if !self.queue.closed { encode(self.queue.frames.tail()); }
+        if !self.queue.closed {
+            encode(self.queue.frames.tail());
+        }
     }
 
     /// Notes that the queue contains entries of closed ledgers.
@@ -209,7 +211,10 @@ impl Push<'_> {
 
     /// Queues a frame that consists of an encoded head and a stored payload.
     pub(crate) fn frame_with_body(&mut self, encode_head: impl FnOnce(&mut BytesMut), body: &Bytes) {
-        if !self.queue.closed { encode_head(self.queue.frames.tail()); self.queue.frames.push(body); }
+        if !self.queue.closed {
+            encode_head(self.queue.frames.tail());
+            self.queue.frames.push(body);
+        }
     }
 }
 

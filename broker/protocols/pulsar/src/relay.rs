@@ -5,8 +5,10 @@
 //! authenticates and authorizes the client like any other. After CONNECT, bytes are copied without being parsed.
 
 use bytes::BufMut as _;
+use bytes::Bytes;
 use geminga_broker_cluster::{Peer, authority};
 use geminga_broker_gateway::Core;
+use geminga_broker_rpc::Encoding;
 use geminga_broker_rpc::{Link, Rpc, Service};
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::error::Code;
@@ -33,9 +35,9 @@ pub(crate) struct Origin {
     pub(crate) is_relayed: bool,
 }
 
-/// The first frame of a relayed connection, as JSON.
+/// The first frame of a relayed connection.
 #[derive(Serialize, Deserialize)]
-struct Header {
+pub(crate) struct Header {
     address: SocketAddr,
     /// The common name and the expiry time.
     certificate: Option<(Option<String>, u64)>,
@@ -44,15 +46,14 @@ struct Header {
 }
 
 impl Origin {
-    fn encode(&self, process: u64) -> Vec<u8> {
+    fn encode(&self, core: &Core) -> Bytes {
         let certificate = self.certificate.clone().map(|it| (it.common_name, it.expires_ms));
-        serde_json::to_vec(&Header { address: self.address, certificate, process })
-            .expect("the header has no maps")
+        core.encoding().encode(&Header { address: self.address, certificate, process: core.process() })
     }
 
     /// Also returns the relaying broker's process.
     pub(crate) fn decode(header: &[u8]) -> Option<(Self, u64)> {
-        let Header { address, certificate, process } = serde_json::from_slice(header).ok()?;
+        let Header { address, certificate, process } = Encoding::decode(header)?;
         let certificate =
             certificate.map(|(common_name, expires_ms)| PeerCertificate { common_name, expires_ms });
         Some((Self { address, certificate, is_relayed: true }, process))
@@ -114,7 +115,7 @@ impl Relay {
         };
         let peer = self.core.peers().all().into_iter().find(is_target).ok_or(RelayError::UnknownBroker)?;
         let process = peer.process;
-        let header = origin.encode(self.core.process());
+        let header = origin.encode(&self.core);
         let meter = self.link.meter(&peer.link);
         let stream = tokio::select! {
             stream = self.link.open_stream(Service::Relay, &peer.link, &header) => stream.map_err(unreachable)?,

@@ -30,6 +30,7 @@ impl PulsarServer {
         catch_up: LowPriorityPool,
         link: Option<Link>,
     ) -> Self {
+        core.rpc().describe::<crate::relay::Header>();
         let relay = link.map(|link| Relay::new(core.clone(), link, limiter.clone()));
         Self { shared: Arc::new(Shared::new(core.clone(), catch_up, relay)), core, limiter }
     }

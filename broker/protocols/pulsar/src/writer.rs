@@ -9,20 +9,18 @@
 //! TLS connections never use the pool: their reader shares a lock with the writer, and would block its thread
 //! for as long as a preempted pool thread holds that lock.
 
-use std::future::poll_fn;
 use crate::outbox::Batch;
 use crate::peer::{Peer, ProducerSlot};
 use bytes::Buf as _;
 use geminga_common::byte_meter::Meter;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tls::WriteHalf;
-use std::io::IoSlice;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
-
 
 /// The most bytes in one write. The task yields after each write.
 const WRITE_MAX: usize = 256 << 10;
@@ -62,7 +60,7 @@ pub(crate) async fn drain(
     let mut writer = Writer { socket, meter, batch: Batch::default(), written: outbox.written.clone() };
     while outbox.take(&mut writer.batch).await {
         let Batch { frames, catching_up } = &writer.batch;
-if is_plain && *catching_up && frames.len() >= POOL_BATCH_MIN && !publishes(peer) {
+        if is_plain && *catching_up && frames.len() >= POOL_BATCH_MIN && !publishes(peer) {
             match catch_up.run(writer.write_for(POOL_TIMEOUT, POOL_WRITE_MAX)).await {
                 Ok(Ok(begun)) => writer = begun,
                 Ok(Err(_)) | Err(_) => {
@@ -97,15 +95,18 @@ impl Writer {
     }
 
     /// Writes the whole batch, at most `write_max` bytes at a time. If it is cancelled, the batch holds the rest.
-async fn write_all(&mut self, write_max: usize) -> std::io::Result<()> {
-let frames = &mut self.batch.frames;
-while !frames.is_flushed() {
-let written = poll_fn(|task| frames.poll_write(task, &mut self.socket, write_max)).await?;
-self.meter.sent(written);
-self.written.fetch_add(written as u64, Ordering::Relaxed);
-if !frames.is_empty() { tokio::task::yield_now().await; }
-}
-Ok(()) }
+    async fn write_all(&mut self, write_max: usize) -> std::io::Result<()> {
+        let frames = &mut self.batch.frames;
+        while !frames.is_flushed() {
+            let written = poll_fn(|task| frames.poll_write(task, &mut self.socket, write_max)).await?;
+            self.meter.sent(written);
+            self.written.fetch_add(written as u64, Ordering::Relaxed);
+            if !frames.is_empty() {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -240,7 +241,9 @@ mod tests {
         let (socket, client) = connected().await;
         let batch: Vec<u8> = (0..8_000_000u32).map(|n| (n / 1000) as u8).collect();
         let mut batch_of = Batch::default();
-for chunk in batch.chunks(10_000) { batch_of.frames.push(&Bytes::copy_from_slice(chunk)); }
+        for chunk in batch.chunks(10_000) {
+            batch_of.frames.push(&Bytes::copy_from_slice(chunk));
+        }
         let writer = Writer { socket, meter: Meter::default(), batch: batch_of, written: Arc::default() };
         // The client is not reading yet.
         let mut writer = writer.write_for(Duration::from_millis(20), POOL_WRITE_MAX).await.unwrap();

@@ -2,8 +2,6 @@
 
 use geminga_common::metrics::{self, Gauge};
 use geminga_common::metrics::{Labels, Page};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// An index into [`COUNTERS`].
 #[derive(Clone, Copy)]

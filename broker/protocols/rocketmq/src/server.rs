@@ -1,6 +1,5 @@
 //! The entry point for the broker.
 
-use geminga_common::metrics::Counted;
 use crate::calls::CheckBack;
 use crate::client::Deps;
 use crate::connection::Connection;
@@ -16,6 +15,7 @@ use geminga_broker_gateway::Core;
 use geminga_broker_gateway::topic_changes::TopicChanges;
 use geminga_common::budget::Budget;
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::metrics::Counted;
 use geminga_common::metrics::{self, Labels, Registration};
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::Stream;

@@ -86,7 +86,7 @@ impl<'de> Field<'de> {
 }
 
 /// Defines methods that take a visitor and are one expression.
-macro_rules! methods {
+macro_rules! visitor_methods {
     ($it:ident, $visitor:ident: $($($name:ident($($unused:ty),*))|+ = $body:expr;)*) => {$($(
         fn $name<V: Visitor<'de>>($it, $(_: $unused,)* $visitor: V) -> Result<V::Value> { $body }
     )+)*};
@@ -95,7 +95,7 @@ macro_rules! methods {
 impl<'de> Deserializer<'de> for &mut Field<'de> {
     type Error = Error;
 
-    methods! { self, visitor:
+    visitor_methods! { self, visitor:
         deserialize_any() | deserialize_identifier() | deserialize_ignored_any() =
             Err(Error::invalid_type(de::Unexpected::Other("a field without a type"), &visitor));
         deserialize_bool() = visitor.visit_bool(self.varint()? != 0);
@@ -176,5 +176,5 @@ impl<'de> de::VariantAccess<'de> for &mut Field<'de> {
         seed.deserialize(self)
     }
 
-    methods! { self, visitor: tuple_variant(usize) | struct_variant(Names) = self.deserialize_tuple(0, visitor); }
+    visitor_methods! { self, visitor: tuple_variant(usize) | struct_variant(Names) = self.deserialize_tuple(0, visitor); }
 }

@@ -7,11 +7,15 @@
 //! | `Option`, sequence, map | `optional`, unpacked `repeated`, `map`; outside a struct or tuple, field 1 of a message |
 //! | unsigned, signed, float | `uint64`, `sint64`, `double` |
 //!
-//! **Add fields and variants only at the end.** A missing field is zero or empty, and an unknown one is skipped. Fields
+//! `messages.txt` fixes these numbers, so **add fields and variants only at the end.**
+//! A missing field is zero or empty, and an unknown one is skipped. Fields
 //! must arrive in ascending order. Serde's `flatten`, `tag` and `untagged` are not supported.
 
+#[macro_use]
 mod decode;
 mod encode;
+#[cfg(feature = "test-util")]
+pub(crate) mod schema;
 #[cfg(test)]
 mod tests;
 

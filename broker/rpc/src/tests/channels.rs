@@ -26,6 +26,11 @@ impl Opening for Echo {
     type Notice = WithBody<u64>;
 }
 
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Question;
+
+impl crate::Call for Question { const KIND: Kind = Kind::Table; }
+
 impl Client for Echo {
     type Router = Front;
     type Open = Self;
@@ -207,7 +212,7 @@ async fn streams_relays_and_calls_end_when_the_peer_leaves_with_open_connections
         near.receive().map(|it| it.is_none()).boxed(),
         far.receive().map(|it| it.is_none()).boxed(),
         relay.read_u8().map(|it| it.is_err()).boxed(),
-        front.0.call("", Bytes::new(), HOUR).map(|it| it.is_err()).boxed(),
+        front.0.ask::<()>("", &Question, HOUR).map(|it| it.is_err()).boxed(),
     ];
     let ended = futures::future::join_all(waits.map(|wait| wait.map(|failed| (failed, leaves.elapsed()))));
     assert_eq!(timeout(HOUR, ended).await.unwrap(), [(true, crate::departure::GRACE); 4]);

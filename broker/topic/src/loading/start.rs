@@ -15,7 +15,7 @@ use geminga_broker_catalog::{Defaults, NamespaceError, Namespaces};
 use geminga_broker_cluster::ownership::Ownership;
 use geminga_broker_cluster::placement::Assigner;
 use geminga_broker_cluster::{Assignment, Directory, ownership};
-use geminga_broker_rpc::{Opaque, Rpc, encode_answer};
+use geminga_broker_rpc::{Rpc, encode_answer};
 use geminga_broker_rules::Config;
 use geminga_broker_rules::policies::PolicyResolver;
 use geminga_broker_rules::quota::Quotas;
@@ -149,9 +149,8 @@ pub async fn start(config: &Config, deps: &Deps, plugins: Plugins) -> Result<Sta
 
 fn serve_peers(topics: &Arc<Topics>, rpc: &Arc<Rpc>) {
     TransactionRouter::install(topics, rpc);
-    rpc.serve_calls(topics, |topics, Opaque, call| async move {
-        let request = Some(call.body).filter(|it| it.starts_with(crate::table::LINK_PREFIX))?;
-        let answer = topics.context.tables.handle_forwarded(request).await;
+    rpc.serve_calls(topics, |topics, call, incoming| async move {
+        let answer = topics.context.tables.handle_forwarded(call, incoming.body).await;
         Some(encode_answer(&(), &answer.unwrap_or_default()))
     });
 }

@@ -46,6 +46,7 @@ impl TransactionRouter {
     pub(crate) fn install(topics: &Arc<Topics>, rpc: &Arc<Rpc>) {
         let router = Self { topics: Arc::downgrade(topics), rpc: rpc.clone() };
         topics.context.transaction_transport.get_or_init(|| Box::new(router));
+        rpc.describe::<Answer>();
         rpc.serve_calls(topics, |topics, Forwarded(topic, request), _| async move {
             let answer = match topics.bundles.namespaces.check_load(&topic) {
                 // The sender has passed this check, so this broker has not yet seen a new namespace or partition count.

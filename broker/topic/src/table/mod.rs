@@ -8,13 +8,15 @@
 //! |---|---|
 //! | `id` | the names of shards |
 //! | `rows` | the rows of a loaded shard, and their stored form |
-//! | `router` | delivers requests to the coordinators on any broker |
+//! | `requests`, `router` | requests to the coordinators, and their delivery to any broker |
 
 mod id;
+mod requests;
 mod router;
 mod rows;
 
 pub use id::{SHARDS, ShardId, Table};
-pub use router::{Host, LINK_PREFIX, Router};
+pub use requests::{ProducerIdentity, ShardRequest, TransactionQuery};
+pub use router::{Host, Router};
 pub use rows::Slots;
 pub use rows::{ROW_BYTES_MAX, ROW_OVERHEAD, RowChange, Rows};

@@ -1,27 +1,44 @@
 //! Delivers requests to the coordinator of a shard, on this broker or on the shard's owner.
 //!
-//! Between brokers, a request is [`LINK_PREFIX`], the shard as one line of JSON, and the body. An answer is the byte
-//! 1 and the body, or empty after an error.
+//! Between brokers, the payload of an answer is the byte 1 and the message, or empty after an error.
 
 use super::id::{ShardId, Table};
+use super::requests::ShardRequest;
 use crate::slow_store::{self, EXTENDED_MAX};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_cluster::placement::Assigner;
+use geminga_broker_rpc::{Call, Encoding, Kind};
 use geminga_broker_rules::TopicError;
 use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The first byte of these requests on the link between brokers. No other control request starts with it.
-pub const LINK_PREFIX: &[u8] = b"S";
+/// Starts the payload of a request in JSON.
+const JSON_PREFIX: &[u8] = b"S";
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A call whose payload is the request to a shard.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShardCall {
+    /// `None` with [`Encoding::Json`]. The payload then starts with [`JSON_PREFIX`] and the shard as one line.
+    shard: Option<ShardId>,
+}
+
+impl Call for ShardCall {
+    const KIND: Kind = Kind::Table;
+}
 
 /// A table, without the type of its coordinators.
 pub trait Host: Send + Sync {
     /// The number of shards in memory.
     fn loaded_count(&self) -> usize;
+
+    /// The encoding that all brokers read.
+    fn encoding(&self) -> Encoding;
 
     /// `None` in a standalone server.
     fn assigner(&self) -> Option<&Assigner>;
@@ -40,7 +57,6 @@ impl Router {
         self.0.write().insert(table, host);
     }
 
-    /// The number of shards in memory.
     /// Whether this broker runs the coordinators of a table.
     pub fn hosts(&self, table: Table) -> bool {
         self.host(table).is_some()
@@ -56,32 +72,53 @@ impl Router {
     }
 
     /// Sends a request to a shard.
-    pub async fn call(&self, id: &ShardId, request: Bytes) -> Result<Bytes, TopicError> {
+    pub async fn call<A: DeserializeOwned>(
+        &self,
+        id: &ShardId,
+        request: &impl ShardRequest,
+    ) -> Result<A, TopicError> {
         let host = self.host(id.table).ok_or(TopicError::NotReady)?;
-        match host.call_local(id, request.clone()).await {
-            Err(TopicError::NotOwner(owner)) => {
-                forward(&*host, &owner.id, id, &request).await.ok_or(TopicError::NotReady)
-            }
-            result => result,
-        }
+        let answer = deliver(&*host, id, request.encode(host.encoding())).await?;
+        Encoding::decode(&answer)
+            .ok_or_else(|| TopicError::NotAllowed("the answer of a shard is malformed".into()))
     }
 
     /// Answers a request of another broker. It is not forwarded again.
-    pub(crate) async fn handle_forwarded(&self, request: Bytes) -> Option<Bytes> {
-        let line_end = request.iter().position(|byte| *byte == b'\n')?;
-        let id: ShardId = serde_json::from_slice(request.get(LINK_PREFIX.len()..line_end)?).ok()?;
-        let answer = self.host(id.table)?.call_local(&id, request.slice(line_end + 1..)).await;
+    pub(crate) async fn handle_forwarded(&self, call: ShardCall, mut request: Bytes) -> Option<Bytes> {
+        let id = match call.shard {
+            Some(id) => id,
+            None => {
+                let line = request.split_to(request.iter().position(|byte| *byte == b'\n')? + 1);
+                serde_json::from_slice(line.strip_prefix(JSON_PREFIX)?).ok()?
+            }
+        };
+        let answer = self.host(id.table)?.call_local(&id, request).await;
         let body =
             answer.inspect_err(|error| tracing::debug!(?id, %error, "a forwarded request failed")).ok()?;
         Some([&[1][..], &body].concat().into())
     }
 }
 
-async fn forward(host: &dyn Host, owner: &str, id: &ShardId, request: &[u8]) -> Option<Bytes> {
+async fn deliver(host: &dyn Host, id: &ShardId, request: Bytes) -> Result<Bytes, TopicError> {
+    match host.call_local(id, request.clone()).await {
+        Err(TopicError::NotOwner(owner)) => {
+            forward(host, &owner.id, id, request).await.ok_or(TopicError::NotReady)
+        }
+        result => result,
+    }
+}
+
+async fn forward(host: &dyn Host, owner: &str, id: &ShardId, request: Bytes) -> Option<Bytes> {
     let assigner = host.assigner()?;
-    let bytes = [LINK_PREFIX, &serde_json::to_vec(id).ok()?, b"\n", request].concat();
+    let (shard, payload) = match Encoding::of(&request) {
+        Encoding::Protobuf => (Some(id.clone()), request),
+        Encoding::Json => {
+            (None, [JSON_PREFIX, &serde_json::to_vec(id).ok()?, b"\n", &request].concat().into())
+        }
+    };
+    let call = ShardCall { shard };
     let peer = assigner.peers.get(owner)?;
-    let call = assigner.link.call(&peer.link, bytes.into(), EXTENDED_MAX);
-    let answer = slow_store::forwarded(&assigner.link, &peer.link, LINK_TIMEOUT, call).await.ok()?;
+    let call = assigner.link.ask_with(&peer.link, None, &call, &payload, EXTENDED_MAX);
+    let ((), answer) = slow_store::forwarded(&assigner.link, &peer.link, LINK_TIMEOUT, call).await.ok()?;
     (!answer.is_empty()).then(|| answer.slice(1..))
 }

@@ -3,6 +3,7 @@
 use crate::context::TopicContext;
 use crate::scan::LogScan;
 use crate::state::continuation::Resume;
+use crate::table::TransactionQuery;
 use crate::table::{SHARDS, ShardId};
 use futures::future::join_all;
 use geminga_broker_rules::TopicError;
@@ -101,7 +102,7 @@ fn warn_unreadable(topic: &TopicName, error: &TopicError) {
     tracing::warn!(%topic, %error, "cannot read the entries of an aborted transaction; consumers wait while this is retried");
 }
 
-/// Those of `ids` for which their shards will send no more decisions. A shard gets and returns a JSON array of ids.
+/// Those of `ids` for which their shards will send no more decisions.
 pub async fn finished_by_shards(
     context: &TopicContext,
     namespace: &NamespaceName,
@@ -110,9 +111,11 @@ pub async fn finished_by_shards(
     let ask = |shard: ShardId| async move {
         let decides = |it: ProducerTransaction| it.producer % u64::from(SHARDS) == u64::from(shard.index);
         let own: Vec<_> =
-            ids.iter().filter(|id| ProducerTransaction::of(**id).is_some_and(decides)).collect();
-        let request = serde_json::to_vec(&own).ok().filter(|_| !own.is_empty())?;
-        serde_json::from_slice::<Vec<_>>(&context.tables.call(&shard, request.into()).await.ok()?).ok()
+            ids.iter().filter(|id| ProducerTransaction::of(**id).is_some_and(decides)).copied().collect();
+        if own.is_empty() {
+            return None;
+        }
+        context.tables.call::<Vec<_>>(&shard, &TransactionQuery::Finished(own)).await.ok()
     };
     let Some(table) = context.formats.0.iter().find_map(|it| it.transaction_table()) else {
         return Vec::new();

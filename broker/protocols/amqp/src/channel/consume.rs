@@ -1,6 +1,5 @@
 //! `basic.consume`, `basic.cancel` and `basic.get`.
 
-use geminga_common::metrics::Counted;
 use super::context::{Context, arguments};
 use super::declare::refuse_stream;
 use super::deliveries::{Deliveries, STREAM_OFFSET, Subscriber, UNACKED_MAX, consumer_key};
@@ -12,6 +11,7 @@ use crate::topology::{Queue, QueueEntry, age_ms, consumer_timeout};
 use crate::wire::{Table, Value};
 use amq_protocol::protocol::basic::{AMQPMethod, Consume, GetEmpty};
 use geminga_broker_auth::TopicOperation;
+use geminga_common::metrics::Counted;
 use std::sync::Arc;
 
 fn priority(arguments: Table<'_>) -> Result<i64, Exception> {

@@ -1,6 +1,5 @@
 //! Assembles a published message from its method, header and body frames, directly in its stored form.
 
-use geminga_common::framed::UNCOUNTED_MAX;
 use super::context::Context;
 use crate::entry::Message;
 use crate::error::{Exception, ReplyCode};
@@ -9,6 +8,7 @@ use crate::publishing::check_properties;
 use crate::wire::{FRAME_MAX, Property, Publish};
 use bytes::Bytes;
 use geminga_common::budget::Permit;
+use geminga_common::framed::UNCOUNTED_MAX;
 
 /// Counted for each buffered message in addition to its bytes.
 const OVERHEAD: usize = 128;
@@ -30,8 +30,8 @@ enum Expected {
     Body {
         payload: Vec<u8>,
         size: usize,
-memory: Permit,
-incomplete: Option<Permit>,
+        memory: Permit,
+        incomplete: Option<Permit>,
     },
 }
 
@@ -100,14 +100,15 @@ impl Content {
             ))
         })?;
         let incomplete = if size > UNCOUNTED_MAX { cx.incomplete.try_take(size as u64) } else { None };
-let mut payload = Vec::with_capacity(size.min(FRAME_MAX));
+        let mut payload = Vec::with_capacity(size.min(FRAME_MAX));
         head.put_head(&mut payload, body_size as usize);
         self.expected = Expected::Body { payload, size, memory, incomplete };
         self.body(&[])
     }
 
     pub(super) fn body(&mut self, part: &[u8]) -> Result<Option<Published>, Exception> {
-        let Expected::Body { mut payload, size, memory, incomplete } = std::mem::take(&mut self.expected) else {
+        let Expected::Body { mut payload, size, memory, incomplete } = std::mem::take(&mut self.expected)
+        else {
             return Err(ReplyCode::UnexpectedFrame.with("unexpected content body"));
         };
         if payload.len() + part.len() > size {

@@ -45,8 +45,8 @@ pub(crate) struct Context<'a> {
     pub(crate) quirks: Quirks,
     pub(super) owner: Owner,
     pub(super) buffered: Budget,
-/// Only counts the large incomplete messages, for the broker's receive budget.
-pub(crate) incomplete: Budget,
+    /// Only counts the large incomplete messages, for the broker's receive budget.
+    pub(crate) incomplete: Budget,
     pub(super) consumers: Budget,
     pub(crate) size_limit: SizeLimit,
     pub(crate) listed: &'a Connection,
@@ -85,7 +85,7 @@ impl<'a> Context<'a> {
             owner: Owner { process: vhost.process, connection: core.next_id() },
             buffered: Budget::new((BUFFERED_BYTES_MAX + size_limit.max()) as u64),
             incomplete: Budget::new(u64::MAX),
-consumers: Budget::new(CONSUMERS_MAX),
+            consumers: Budget::new(CONSUMERS_MAX),
             size_limit,
             listed,
             timeout_at: Mono::MAX,

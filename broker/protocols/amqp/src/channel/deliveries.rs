@@ -3,7 +3,6 @@
 use super::context::{Context, count};
 use crate::entry::Message;
 use crate::error::Exception;
-use geminga_common::metrics::Counted;
 use crate::presence::Part;
 use crate::queue::{Consumer, Delivery, Event, Outcome, Token};
 use crate::wire::{Envelope, Value};
@@ -11,6 +10,7 @@ use amq_protocol::protocol::basic::{AMQPMethod, Cancel};
 use geminga_common::budget::Permit;
 use geminga_common::clock::Mono;
 use geminga_common::metadata::cluster_level::Level;
+use geminga_common::metrics::Counted;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 

@@ -7,12 +7,12 @@ use super::declare::{self, LastQueue, Reply, unexpected};
 use super::deliveries::{Deliveries, UNACKED_MAX, Unacked};
 use super::publisher::Publisher;
 use crate::error::{Exception, ReplyCode};
-use geminga_common::metrics::Counted;
 use crate::presence::Part;
 use crate::queue::{Event, Outcome};
 use crate::wire::Payload;
 use amq_protocol::protocol::{AMQPClass, access, basic, channel, confirm, tx};
 use geminga_broker_auth::TopicOperation;
+use geminga_common::metrics::Counted;
 use std::task::Poll;
 
 /// The operations that take effect at the next commit.

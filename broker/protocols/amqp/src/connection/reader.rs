@@ -1,13 +1,13 @@
 //! The bytes that a client has sent.
 
-use geminga_common::framed::{Input, PartialFrame};
 use crate::error::{Exception, ReplyCode};
 use crate::wire::{Frame, Payload};
 use crate::writer::disconnected;
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::AMQPMethod;
-use bytes::{Buf as _, BytesMut};
+use bytes::Buf as _;
 use geminga_common::byte_meter::Metered;
+use geminga_common::framed::{Input, PartialFrame};
 use geminga_common::tls::ReadHalf;
 use tokio::io::AsyncReadExt as _;
 
@@ -25,17 +25,20 @@ impl Reader {
         Self { input: Input::default(), frame_max, socket, partial }
     }
 
-/// Reads more bytes. Cancel-safe.
-pub(super) async fn fill(&mut self) -> Result<(), Exception> { self.fill_messages(0).await }
+    /// Reads more bytes. Cancel-safe.
+    pub(super) async fn fill(&mut self) -> Result<(), Exception> {
+        self.fill_messages(0).await
+    }
 
-/// Like [`Self::fill`], while the channels hold `incomplete` bytes for messages that are still arriving.
-pub(super) async fn fill_messages(&mut self, incomplete: usize) -> Result<(), Exception> {
-let read = self.input.read(&mut self.socket, READ_MAX.min(2 * self.frame_max));
-match self.partial.read(incomplete, read).await {
-Ok(Ok(1..)) => Ok(()),
-Ok(_) => Err(disconnected()),
-Err(refusal) => Err(ReplyCode::ConnectionForced.with(refusal.to_string())),
-} }
+    /// Like [`Self::fill`], while the channels hold `incomplete` bytes for messages that are still arriving.
+    pub(super) async fn fill_messages(&mut self, incomplete: usize) -> Result<(), Exception> {
+        let read = self.input.read(&mut self.socket, READ_MAX.min(2 * self.frame_max));
+        match self.partial.read(incomplete, read).await {
+            Ok(Ok(1..)) => Ok(()),
+            Ok(_) => Err(disconnected()),
+            Err(refusal) => Err(ReplyCode::ConnectionForced.with(refusal.to_string())),
+        }
+    }
 
     /// The next method of the class `connection`, or `None` for any other frame but a heartbeat.
     pub(super) async fn next_method(&mut self) -> Result<Option<AMQPMethod>, Exception> {

@@ -1,7 +1,5 @@
 //! Admits a client to its virtual host, and runs its event loop.
 
-use geminga_common::metrics::Counted;
-use crate::publishing::SizeLimit;
 use super::channels::{Channels, OUTPUT_FULL};
 use super::handshake::{LOGIN_FRAME_MAX, Negotiated, negotiate};
 use super::login::Login;
@@ -11,6 +9,7 @@ use crate::channel::{Channel, Context};
 use crate::error::{Exception, ReplyCode};
 use crate::names::{namespace_of, root};
 use crate::presence::{self, Terms};
+use crate::publishing::SizeLimit;
 use crate::vhost::Vhosts;
 use crate::wire::{Frame, Payload};
 use crate::writer::{Writer, disconnected, ticks};
@@ -22,6 +21,7 @@ use geminga_broker_gateway::Core;
 use geminga_broker_rules::Client;
 use geminga_common::clock::Mono;
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::metrics::Counted;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::Stream;
 use std::future::poll_fn;
@@ -50,7 +50,7 @@ pub(crate) async fn serve(
     let (read_half, write_half) = stream.into_split();
     let meter = &permit.connection().meter;
     let partial = core.receive_budget().connection(address, SizeLimit::of(core).max());
-let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX, partial);
+    let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX, partial);
     let mut writer = Writer::new(meter.clone().wrap(write_half), core.storage_timer());
     let mut method = (0, 0);
     let served: BoxFuture<'_, Result<(), Exception>> = Box::pin(async {
@@ -165,7 +165,7 @@ impl Connection<'_> {
             }
             let may_read = self.cx.writer.out.bytes.len() < output_max;
             let incomplete = self.cx.incomplete.used() as usize;
-let timeout_at = self.cx.timeout_at;
+            let timeout_at = self.cx.timeout_at;
             let timed_out = async { sleep(timeout_at.saturating_sub(clock.mono())).await };
             let write = poll_fn(|task| {
                 self.channels.poll_queues(&mut self.cx, task)?;

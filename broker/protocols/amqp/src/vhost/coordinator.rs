@@ -5,7 +5,6 @@ use super::quota_check::QuotaCheck;
 use crate::error::Exception;
 use crate::topology::{Change, DECLARATION_KINDS, Request, Row, Topology, plan};
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_catalog::{Changes, NamePatternError};
 use geminga_broker_gateway::Core;
@@ -49,17 +48,12 @@ pub(super) struct Mailbox {
 
 impl Coordinator for Mailbox {
     type Summary = ();
+    type Request = ();
 
     const CHARGED: Option<Charged> = Some(Charged::Declarations(DECLARATION_KINDS));
 
     fn idle(&self) -> Option<Idle<()>> {
         self.is_idle.load(SeqCst).then_some(Idle { due_ms: None, summary: () })
-    }
-
-    fn call(self: Arc<Self>, _: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
-        Box::pin(async {
-            Err(TopicError::NotAllowed("this table takes requests only on streams".to_owned()))
-        })
     }
 }
 

@@ -3,15 +3,14 @@
 //! Each frame gets an allocation of exactly its size, because the entry cache keeps slices of it. Memory is reserved
 //! in proportion to the bytes that have arrived, whatever size the frame announces.
 
-use tokio::time::timeout;
-use geminga_common::framed::{self, PartialFrame};
 use super::End;
 use crate::client::Input;
 use bytes::{Buf as _, BufMut as _, Bytes};
-use geminga_common::budget::Budget;
+use geminga_common::framed::{self, PartialFrame};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 const BUFFER_MAX: usize = 64 << 10;
@@ -23,10 +22,16 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// A produce request that waits less than this is stored even if its client has left.
 const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 
-pub(super) struct Frames { socket: Input, input: framed::Input, partial: PartialFrame }
+pub(super) struct Frames {
+    socket: Input,
+    input: framed::Input,
+    partial: PartialFrame,
+}
 
 impl Frames {
-pub(super) fn new(socket: Input, partial: PartialFrame) -> Self { Self { socket, input: framed::Input::default(), partial } }
+    pub(super) fn new(socket: Input, partial: PartialFrame) -> Self {
+        Self { socket, input: framed::Input::default(), partial }
+    }
 
     fn buffered(&self) -> &[u8] {
         &self.input.bytes
@@ -36,7 +41,7 @@ pub(super) fn new(socket: Input, partial: PartialFrame) -> Self { Self { socket,
     async fn fill(&mut self, wanted: usize) -> Result<(), End> {
         while self.buffered().len() < wanted {
             let reserve_max = BUFFER_MAX - self.buffered().len();
-if self.input.read(&mut self.socket, reserve_max).await? == 0 {
+            if self.input.read(&mut self.socket, reserve_max).await? == 0 {
                 return Err(End::ClosedByPeer);
             }
         }
@@ -70,15 +75,16 @@ if self.input.read(&mut self.socket, reserve_max).await? == 0 {
                 frame.reserve_exact(capacity_after(frame.len()) - frame.len());
             }
             let received = frame.len();
-let mut space = (&mut frame).limit(size - received);
-let read = timeout(SILENCE_MAX, self.partial.read(received, self.socket.read_buf(&mut space)));
-let read = read.await.map_err(|_| End::Timeout("the rest of a frame"))??;
-if read? == 0 { return Err(End::ClosedByPeer); }
-}
-self.partial.release();
+            let mut space = (&mut frame).limit(size - received);
+            let read = timeout(SILENCE_MAX, self.partial.read(received, self.socket.read_buf(&mut space)));
+            let read = read.await.map_err(|_| End::Timeout("the rest of a frame"))??;
+            if read? == 0 {
+                return Err(End::ClosedByPeer);
+            }
+        }
+        self.partial.release();
         Ok(frame.into())
     }
-
 
     /// Runs `work` unless the client disconnects first. A disconnect behind a full buffer is not noticed. `interrupt` is
     /// cancelled when the next request begins to arrive.

@@ -10,8 +10,6 @@ mod responses;
 mod routes;
 mod sasl;
 
-use geminga_common::metrics::Counted;
-use geminga_common::framed::Refusal;
 use crate::apis::{self, Handler};
 use crate::client::{Input, Output};
 use crate::client_rates::Direction;
@@ -33,9 +31,12 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, OptionFuture};
 use geminga_broker_auth::AuthError;
 use geminga_broker_gateway::Session;
+use geminga_broker_rpc::read_greeting;
 use geminga_broker_rpc::{Kind, PeerStream};
 use geminga_common::clock::Mono;
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::framed::Refusal;
+use geminga_common::metrics::Counted;
 use geminga_common::spoken::Spoken;
 use geminga_common::tls::Stream;
 use kafka_protocol::ResponseError;
@@ -68,7 +69,7 @@ enum End {
     #[error("a frame has {size} bytes; the limit is {max}")]
     FrameSize { size: usize, max: usize },
     #[error(transparent)]
-Refused(#[from] Refusal),
+    Refused(#[from] Refusal),
     #[error("protocol violation: {0}")]
     Violation(&'static str),
     #[error(transparent)]
@@ -150,6 +151,7 @@ fn report_unsupported(permit: &ConnectionPermit, end: &End, now: Mono) {
 
 /// Serves the clients that other brokers relay, for as long as the result exists.
 pub(crate) fn serve_relays(shared: Arc<Shared>, ports: Arc<Ports>) -> Arc<Server> {
+    shared.core.rpc().describe::<Hello>();
     let server = Arc::new((shared, ports));
     server
         .0
@@ -162,7 +164,7 @@ pub(crate) fn serve_relays(shared: Arc<Shared>, ports: Arc<Ports>) -> Arc<Server
 fn serve_relayed(server: Server, mut stream: PeerStream) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let core = server.0.core.clone();
-        let hello = tokio::time::timeout(core.config().handshake_timeout(), Hello::read(&mut stream)).await;
+        let hello = tokio::time::timeout(core.config().handshake_timeout(), read_greeting(&mut stream)).await;
         let Ok(Some(Hello { caller, namespace, address, software })) = hello else { return };
         let Ok(session) = Session::of_caller(&core, caller).await else { return };
         let (read, write) = tokio::io::split(stream);
@@ -222,7 +224,10 @@ impl<'a> Connection<'a> {
             relay: cx.relay().map(|_| Box::new(Relay::new(address, serve_relayed))),
             cx,
             peer,
-            frames: Frames::new(input, core.receive_budget().connection(&address.to_string(), core.config().max_entry())),
+            frames: Frames::new(
+                input,
+                core.receive_budget().connection(&address.to_string(), core.config().max_entry()),
+            ),
             responses: Responses::new(output),
             access,
             producers: Producers::default(),

@@ -1,6 +1,6 @@
 //! The connections from a broker to the others, for one client of a listener that presents the cluster as one broker.
 //!
-//! Each starts with a length (4 bytes, big endian) and a [`Hello`] as JSON, and then carries Kafka requests. The
+//! Each starts with a [`Hello`], and then carries Kafka requests. The
 //! credentials stay on the client's broker, which monitors them. A request that waits for records is answered as soon as
 //! the next one arrives.
 
@@ -19,10 +19,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use uuid::Uuid;
 
-const HELLO_BYTES_MAX: usize = 1 << 16;
 /// The buffer of the connection to this broker itself.
 const LOCAL_BUFFER: usize = 256 << 10;
 /// How long the requests for an unreachable broker are refused without another attempt.
@@ -39,15 +37,6 @@ pub(super) struct Hello {
     pub(super) namespace: NamespaceName,
     pub(super) address: SocketAddr,
     pub(super) software: String,
-}
-
-impl Hello {
-    pub(super) async fn read(stream: &mut PeerStream) -> Option<Self> {
-        let mut json =
-            vec![0; Some(stream.read_u32().await.ok()? as usize).filter(|it| *it <= HELLO_BYTES_MAX)?];
-        stream.read_exact(&mut json).await.ok()?;
-        serde_json::from_slice(&json).ok()
-    }
 }
 
 /// A share session: its next epoch and its partitions.
@@ -98,14 +87,8 @@ impl Relay {
         };
         let caller = cx.session.to_caller();
         let software = cx.client.version().to_owned();
-        let hello = serde_json::to_vec(&Hello {
-            caller,
-            namespace: cx.namespace.clone(),
-            address: self.address,
-            software,
-        })
-        .ok()?;
-        stream.write_all(&[&(hello.len() as u32).to_be_bytes()[..], &hello].concat()).await.ok()?;
+        let hello = Hello { caller, namespace: cx.namespace.clone(), address: self.address, software };
+        cx.shared.core.encoding().greet(&mut stream, &hello).await.ok()?;
         let (input, output) = tokio::io::split(stream);
         Some(Pipeline::new(Box::new(input), Box::new(output)))
     }

@@ -3,18 +3,17 @@
 //! There is no writer task: the connection polls the queue whenever it waits for something else. Responses that
 //! become ready together leave in one vectored write.
 
-use geminga_common::framed;
 use super::End;
 use crate::client::Output;
 use crate::produce::Produced;
 use crate::wire::{self, ResponseHeader};
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_common::framed;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::io::IoSlice;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite as _;
 
@@ -38,11 +37,7 @@ pub(super) struct Responses {
 
 impl Responses {
     pub(super) fn new(socket: Output) -> Self {
-        Self {
-            socket,
-            in_flight: VecDeque::new(),
-            unwritten: framed::Output::default(),
-        }
+        Self { socket, in_flight: VecDeque::new(), unwritten: framed::Output::default() }
     }
 
     pub(super) fn push_produce(
@@ -66,7 +61,6 @@ impl Responses {
     pub(super) fn push_bare(&mut self, token: &[u8]) {
         self.unwritten.push_slice([&(token.len() as u32).to_be_bytes(), token].concat().into());
     }
-
 
     /// Runs `work`, and sends responses whenever it waits.
     pub(super) async fn send_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
@@ -129,8 +123,9 @@ impl Responses {
     /// Ready when nothing is left to send.
     fn poll_send(&mut self, task: &mut Context<'_>) -> Poll<Result<(), End>> {
         self.collect(task)?;
-        while !self.unwritten.is_flushed() { ready!(self.unwritten.poll_write(task, &mut self.socket, usize::MAX))?; }
+        while !self.unwritten.is_flushed() {
+            ready!(self.unwritten.poll_write(task, &mut self.socket, usize::MAX))?;
+        }
         if self.in_flight.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
-
 }

@@ -1,4 +1,4 @@
-//! Finds the coordinator of a group, and carries requests to the coordinators on other brokers as JSON.
+//! Finds the coordinator of a group, and carries requests to the coordinators on other brokers.
 
 use super::coordinator::GroupCoordinator;
 use super::state::group::Group;
@@ -19,7 +19,9 @@ use geminga_broker_gateway::groups::{
 };
 use geminga_broker_gateway::idle::Held;
 use geminga_broker_gateway::state_table::{Coordinator, Idle, StateTable};
+use geminga_broker_gateway::table::ShardRequest;
 use geminga_broker_gateway::topology::Membership;
+use geminga_broker_rpc::Encoding;
 use geminga_broker_rules::transaction::Outcome;
 use geminga_broker_rules::{Bounds, TopicError};
 use geminga_broker_topic::table::ShardId;
@@ -35,7 +37,7 @@ use std::sync::{Arc, Weak};
 use uuid::Uuid;
 
 #[derive(Serialize, Deserialize)]
-enum Request {
+pub(crate) enum Request {
     EndTransaction {
         group: String,
         id: TransactionId,
@@ -43,7 +45,7 @@ enum Request {
     },
     Query(GroupQuery),
     Delete(String),
-    /// Asks for a group's configs. With a topic, the answer is null unless members of a share group may read it.
+    /// Asks for a group's configs. With a topic, the answer is `None` unless members of a share group may read it.
     Configs {
         group: String,
         topic: Option<String>,
@@ -67,6 +69,8 @@ enum Request {
         changes: Vec<OffsetChange>,
     },
 }
+
+impl ShardRequest for Request {}
 
 /// A change of a group's configs, whose names and values have been checked.
 #[derive(Serialize, Deserialize)]
@@ -116,19 +120,10 @@ impl CopiedOffset {
     }
 }
 
-fn encode(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("these types have only text keys").into()
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TopicError> {
-    serde_json::from_slice(bytes).map_err(|error| {
-        TopicError::NotAllowed(format!("invalid message between group coordinators: {error}"))
-    })
-}
-
 impl Coordinator for GroupCoordinator {
     /// The groups with their lag, if they were measured after their last change.
     type Summary = Option<Vec<GroupStatus>>;
+    type Request = Request;
 
     const HOLDS_GROUPS: bool = true;
 
@@ -136,41 +131,55 @@ impl Coordinator for GroupCoordinator {
         self.idle_state()
     }
 
-    fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+    fn call(
+        self: Arc<Self>,
+        request: Request,
+        encoding: Encoding,
+    ) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
-            let request = decode(&request)?;
             let answer = match request {
                 // Such a group cannot exist, and its id may not fit in a key.
-                Request::EndTransaction { group, .. } if group.len() > ID_BYTES_MAX => Ok(encode(&())),
+                Request::EndTransaction { group, .. } if group.len() > ID_BYTES_MAX => {
+                    Ok(encoding.encode(&()))
+                }
                 Request::EndTransaction { group, id, outcome } => {
                     let end = self.run(&group, |group, step| {
                         group.offsets.end_transaction(id, outcome, step);
-                        Ok(encode(&()))
+                        Ok(encoding.encode(&()))
                     });
                     end.await
                 }
-                Request::Query(query) => report::query(&self, &query).await.map(|groups| encode(&groups)),
-                Request::Delete(group) => self.delete(&group, |_| Ok(())).await.map(|it| encode(&it)),
+                Request::Query(query) => {
+                    report::query(&self, &query).await.map(|groups| encoding.encode(&groups))
+                }
+                Request::Delete(group) => {
+                    self.delete(&group, |_| Ok(())).await.map(|it| encoding.encode(&it))
+                }
                 Request::Configs { group, topic } => {
                     let may_read = |it: &Group| {
                         topic.is_none_or(|topic| it.has_members() && it.shared_topics.contains(&topic))
                     };
-                    self.run(&group, |group, _| Ok(encode(&may_read(group).then_some(&group.configs)))).await
+                    self.run(&group, |group, _| {
+                        Ok(encoding.encode(&may_read(group).then_some(&group.configs)))
+                    })
+                    .await
                 }
                 Request::Configure { group, change } => {
-                    self.run(&group, |group, step| Ok(encode(&change.apply(group, step)))).await
+                    self.run(&group, |group, step| Ok(encoding.encode(&change.apply(group, step)))).await
                 }
                 Request::PlanReset { group, only, target } => {
-                    Box::pin(reset::plan(&self, &group, only, target)).await.map(|it| encode(&it))
+                    Box::pin(reset::plan(&self, &group, only, target)).await.map(|it| encoding.encode(&it))
                 }
                 Request::Reset { group, changes } => {
-                    Box::pin(reset::store(&self, &group, changes)).await.map(|it| encode(&it))
+                    Box::pin(reset::store(&self, &group, changes)).await.map(|it| encoding.encode(&it))
                 }
-                Request::ListConfigured => Ok(encode(&self.configured())),
+                Request::ListConfigured => Ok(encoding.encode(&self.configured())),
                 Request::CopyOffsets { group, offsets } => {
                     let offsets = offsets.into_iter().map(CopiedOffset::into_row).collect();
-                    self.run(&group, |group, step| group.copy_offsets(offsets, step).map(|()| encode(&())))
-                        .await
+                    self.run(&group, |group, step| {
+                        group.copy_offsets(offsets, step).map(|()| encoding.encode(&()))
+                    })
+                    .await
                 }
             };
             answer.map_err(|_| TopicError::NotReady)
@@ -204,6 +213,7 @@ impl Groups {
             membership: Membership::of(core),
             rng: Mutex::new(Rng::from_system()),
         });
+        core.rpc().describe::<(GroupStatus, Deletion, Result<ResetPlan, ResetRefusal>)>();
         core.register_groups(Arc::downgrade(&this) as Weak<dyn GroupSource>);
         this
     }
@@ -278,7 +288,7 @@ impl Groups {
     }
 
     async fn call<T: DeserializeOwned>(&self, shard: ShardId, request: &Request) -> Result<T, TopicError> {
-        decode(&self.table.call(&shard, encode(request)).await?)
+        self.table.call(&shard, request).await
     }
 
     pub(crate) async fn load(&self, shard: &ShardId) -> GroupResult<Held<GroupCoordinator>> {

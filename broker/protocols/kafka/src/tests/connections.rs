@@ -139,7 +139,7 @@ async fn pipelined_requests_of_any_size_are_answered_in_order() {
         assert_eq!(client.exchange(&[]).await.unwrap().get_i32(), id);
     }
     let reserve = cx.shared.core.receive_budget().reserve();
-let _exhausted = reserve.try_take(reserve.limit()).unwrap();
+    let _exhausted = reserve.try_take(reserve.limit()).unwrap();
     assert!(client.exchange(&produce(0, 1 << 20)).await.is_some());
     assert_eq!(client.exchange(&produce(0, 8 << 20)).await, None);
 }

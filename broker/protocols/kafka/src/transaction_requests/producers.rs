@@ -1,7 +1,7 @@
 //! The requests with which a producer gets its id and runs transactions.
 
 use crate::context::Context;
-use crate::transactions::coordinator::{Call, Coordinator, new_producer_id};
+use crate::transactions::coordinator::{Coordinator, new_producer_id};
 use crate::transactions::producer::{Identity, Init, Producer};
 use futures::future::join_all;
 use geminga_broker_auth::{Permission, TopicOperation};
@@ -9,6 +9,7 @@ use geminga_broker_catalog::acls::Operation;
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_gateway::idle::Held;
 use geminga_broker_gateway::session::Logs;
+use geminga_broker_gateway::table::{ProducerIdentity, TransactionQuery};
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::transaction::Outcome;
 use geminga_broker_topic::table::ShardId;
@@ -231,18 +232,14 @@ pub(crate) async fn verify_offset_commit(
 ) -> Result<TransactionId, ResponseError> {
     let shard = shard_of(cx, Operation::Write, name)?;
     let role = Logs(&cx.session).role().to_string();
-    let call = Call::Verify {
+    let call = TransactionQuery::Verify {
         name: name.into(),
         role,
-        sender: identity(producer_id.into(), epoch),
+        sender: ProducerIdentity { id: producer_id, epoch: epoch.into() },
         group: group.into(),
     };
-    let answer = async {
-        let answer =
-            cx.shared.transactions.0.call(&shard, serde_json::to_vec(&call).ok()?.into()).await.ok()?;
-        serde_json::from_slice::<Result<TransactionId, i16>>(&answer).ok()
-    };
-    answer.await.ok_or(ResponseError::CoordinatorLoadInProgress)?.map_err(|code| {
+    let answer = cx.shared.transactions.0.call::<Result<TransactionId, i16>>(&shard, &call).await;
+    answer.map_err(|_| ResponseError::CoordinatorLoadInProgress)?.map_err(|code| {
         match ResponseError::try_from_code(code) {
             Some(ResponseError::ProducerFenced) | None => ResponseError::InvalidProducerEpoch,
             Some(error) => error,

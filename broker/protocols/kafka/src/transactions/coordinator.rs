@@ -9,6 +9,8 @@ use geminga_broker_catalog::reserved::Table;
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_gateway::Core;
 use geminga_broker_gateway::state_table::{self, Idle, Shard, StateTable};
+use geminga_broker_gateway::table::TransactionQuery;
+use geminga_broker_rpc::Encoding;
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::transaction::Outcome;
 use geminga_broker_topic::table::{ROW_BYTES_MAX, Rows, SHARDS, ShardId};
@@ -21,7 +23,6 @@ use geminga_common::tasks::OnFailure;
 use kafka_protocol::ResponseError;
 use parking_lot::Mutex;
 use prost::Message as _;
-use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,18 +58,6 @@ impl Transactions {
 pub(crate) fn new_producer_id(shard: u32) -> i64 {
     let shards = u64::from(SHARDS);
     ((1 + Rng::from_system().below(i64::MAX as u64 / shards - 1)) * shards + u64::from(shard)) as i64
-}
-
-/// A request of a participant, as JSON.
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-pub(crate) enum Call {
-    /// Which of these transactions are finished? The core defines this form.
-    Finished(Vec<TransactionId>),
-    /// Is a commit of this transaction being sent to its participants? The core defines this form too.
-    Committed { is_committed: TransactionId },
-    /// May this producer commit offsets of a group? The answer is a `Result<TransactionId, i16>`.
-    Verify { name: String, role: String, sender: Identity, group: String },
 }
 
 pub(crate) struct Coordinator {
@@ -247,6 +236,7 @@ impl Coordinator {
 
 impl state_table::Coordinator for Coordinator {
     type Summary = ();
+    type Request = TransactionQuery;
 
     fn idle(&self) -> Option<Idle<()>> {
         let producers = self.producers.lock();
@@ -254,28 +244,33 @@ impl state_table::Coordinator for Coordinator {
         is_idle.then(|| Idle { due_ms: producers.values().filter_map(Producer::due_ms).min(), summary: () })
     }
 
-    fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+    fn call(
+        self: Arc<Self>,
+        request: TransactionQuery,
+        encoding: Encoding,
+    ) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
-            let invalid = |error: serde_json::Error| TopicError::NotAllowed(error.to_string());
-            let answer = match serde_json::from_slice(&request).map_err(invalid)? {
-                Call::Finished(mut ids) => {
+            let answer = match request {
+                TransactionQuery::Finished(mut ids) => {
                     let open: HashSet<_> =
                         self.producers.lock().values().filter_map(Producer::unfinished).collect();
                     ids.retain(|id| !open.contains(id));
-                    serde_json::to_vec(&ids)
+                    encoding.encode(&ids)
                 }
-                Call::Committed { is_committed: id } => {
+                TransactionQuery::Committed { is_committed: id } => {
                     let commits =
                         |it: &Producer| (it.unfinished(), it.decision()) == (Some(id), Some(Outcome::Commit));
-                    serde_json::to_vec(&self.producers.lock().values().any(commits))
+                    encoding.encode(&self.producers.lock().values().any(commits))
                 }
-                Call::Verify { name, role, sender, group } => serde_json::to_vec(
-                    &self.verify(&name, &role, sender, &group).map_err(|error| error.code()),
+                TransactionQuery::Verify { name, role, sender, group } => encoding.encode(
+                    &self
+                        .verify(&name, &role, Identity { id: sender.id, epoch: sender.epoch }, &group)
+                        .map_err(|error| error.code()),
                 ),
             };
             // A replaced coordinator would deny newer transactions, or name an older one.
             self.confirm_ownership().await?;
-            answer.map(Bytes::from).map_err(invalid)
+            Ok(answer)
         })
     }
 }

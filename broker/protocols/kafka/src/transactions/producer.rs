@@ -6,7 +6,6 @@
 use geminga_broker_rules::transaction::{Outcome, ProducerTransaction};
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 pub(crate) const VERSION: u32 = 1;
@@ -24,7 +23,7 @@ pub(crate) enum State {
     CompleteAbort = 5,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Identity {
     #[prost(int64, tag = "1")]
     pub(crate) id: i64,

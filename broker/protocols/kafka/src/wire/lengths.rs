@@ -80,13 +80,15 @@ impl<'a> Scanner<'a> {
         self.rest.split_off(..length).ok_or("a length exceeds the frame")
     }
 
-fn varint(&mut self) -> Scan<usize> {
-let before = self.rest.len();
-let value = prost::encoding::decode_varint(&mut self.rest).map_err(|_| "a varint is incomplete")?;
-// The decoder stops after five bytes, so it would read the following fields from another place.
-if before - self.rest.len() > 5 { return Err("a varint is too long"); }
-u32::try_from(value).map(|value| value as usize).map_err(|_| "a varint is too large")
-}
+    fn varint(&mut self) -> Scan<usize> {
+        let before = self.rest.len();
+        let value = prost::encoding::decode_varint(&mut self.rest).map_err(|_| "a varint is incomplete")?;
+        // The decoder stops after five bytes, so it would read the following fields from another place.
+        if before - self.rest.len() > 5 {
+            return Err("a varint is too long");
+        }
+        u32::try_from(value).map(|value| value as usize).map_err(|_| "a varint is too large")
+    }
 
     /// Reads a signed length of `width` bytes. Null counts as 0.
     fn fixed_length(&mut self, width: usize) -> Scan<usize> {

@@ -26,7 +26,7 @@ pub(crate) async fn serve(
     // A child token has its own lock, so connections do not contend when they poll it.
     let ended = shard.ended.child_token();
     wire.reader.count_in(shards.deps.core.receive_budget(), &applicant.address);
-let Some(cx) = Box::pin(attach(shards, shard, &wire.output, applicant, &ended)).await else { return };
+    let Some(cx) = Box::pin(attach(shards, shard, &wire.output, applicant, &ended)).await else { return };
     let version = cx.connect.version;
     let core = &shards.deps.core;
     let packet_max = core.size_limits().announced(core.clock().mono());

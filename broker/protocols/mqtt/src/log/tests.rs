@@ -4,7 +4,6 @@ use super::*;
 use crate::format::MqttFormat;
 use crate::message::Message;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_gateway::state_table::{Coordinator, Shard, StateTable};
 use geminga_broker_gateway::table::ShardId;
@@ -12,7 +11,7 @@ use geminga_broker_gateway::{AdminRequest, TopicHandle};
 use geminga_broker_node::Node;
 use geminga_broker_node::testing::{Plugins, Snapshot, TestCluster, TestNode, topic};
 use geminga_broker_rules::format::EntryFormats;
-use geminga_broker_rules::{Config, TopicError};
+use geminga_broker_rules::Config;
 use geminga_common::names::{NamespaceName, TopicName};
 use std::sync::Arc;
 
@@ -20,10 +19,7 @@ struct Sessions(Arc<Shard>);
 
 impl Coordinator for Sessions {
     type Summary = ();
-
-    fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
-        Box::pin(async { Ok(request) })
-    }
+    type Request = ();
 }
 
 struct Fixture {

@@ -18,9 +18,11 @@ const CLEAN_START: u8 = 0x02;
 
 /// The value and the size of a Variable Byte Integer, or `None` if it is incomplete.
 pub(super) fn variable_integer(bytes: &[u8]) -> Result<Option<(usize, usize)>, Reason> {
-let Some(last) = bytes.iter().take(4).position(|byte| byte & 0x80 == 0) else { return Reason::Malformed.unless(bytes.len() < 4).map(|()| None); };
-let value = prost::encoding::decode_varint(&mut &bytes[..=last]).map_err(|_| Reason::Malformed)?;
-Ok(Some((value as usize, last + 1)))
+    let Some(last) = bytes.iter().take(4).position(|byte| byte & 0x80 == 0) else {
+        return Reason::Malformed.unless(bytes.len() < 4).map(|()| None);
+    };
+    let value = prost::encoding::decode_varint(&mut &bytes[..=last]).map_err(|_| Reason::Malformed)?;
+    Ok(Some((value as usize, last + 1)))
 }
 
 /// The size of the first packet, once its fixed header is complete.

@@ -9,7 +9,6 @@ use crate::wire::Output;
 use geminga_broker_catalog::Changes;
 use geminga_broker_gateway::Core;
 use geminga_broker_gateway::table::ShardId;
-use geminga_common::budget::Budget;
 use geminga_common::clock::Mono;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::names::NamespaceName;

@@ -1,4 +1,4 @@
-//! Requests to the shards on any broker, as JSON.
+//! Requests to the shards on any broker,.
 
 use super::coordinator::Coordinator;
 use super::statistics::{STATISTICS_INTERVAL, Statistics};
@@ -11,6 +11,9 @@ use geminga_broker_catalog::reserved::Table;
 use geminga_broker_gateway::inventory::{Page, Source};
 use geminga_broker_gateway::state_table::{self, Charged, Idle, StateTable};
 use geminga_broker_gateway::table::ShardId;
+use geminga_broker_gateway::table::ShardRequest;
+use geminga_broker_rpc::Encoding;
+use geminga_broker_rpc::Rpc;
 use geminga_broker_rules::TopicError;
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::de::DeserializeOwned;
@@ -29,7 +32,7 @@ pub(crate) fn shard_of(namespace: &NamespaceName, name: &str) -> ShardId {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Request {
+pub(crate) enum Request {
     List(Page),
     Delete(String),
     Statistics,
@@ -41,34 +44,27 @@ enum Request {
     },
 }
 
-fn encode(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("these types have only text keys").into()
-}
+impl ShardRequest for Request {}
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TopicError> {
-    serde_json::from_slice(bytes)
-        .map_err(|error| TopicError::NotAllowed(format!("invalid message between MQTT shards: {error}")))
-}
-
-fn answer(shard: &Coordinator, state: &mut ShardState, request: Request) -> Bytes {
+fn answer(shard: &Coordinator, state: &mut ShardState, request: Request, encoding: Encoding) -> Bytes {
     let now_ms = shard.deps.now_ms();
     state.expire(now_ms);
     match request {
-        Request::List(page) => encode(&state.sessions.list(&page)),
+        Request::List(page) => encoding.encode(&state.sessions.list(&page)),
         Request::Statistics => {
             let (connected, subscriptions) = state.sessions.totals();
             let sessions = state.sessions.count() as u64;
             let [received, sent] = [&shard.traffic.received, &shard.traffic.sent].map(|it| it.load(Relaxed));
-            encode(&Statistics { connected, sessions, subscriptions, received, sent })
+            encoding.encode(&Statistics { connected, sessions, subscriptions, received, sent })
         }
-        Request::Delete(client_id) => encode(&state.delete(&client_id, now_ms)),
+        Request::Delete(client_id) => encoding.encode(&state.delete(&client_id, now_ms)),
         Request::Ended { filter, mut members } => {
             members.retain(|member| {
                 let subscription =
                     state.sessions.named(&member.client_id).and_then(|it| it.subscriptions.get(&filter));
                 subscription.is_none_or(|it| it.token != member.token)
             });
-            encode(&members)
+            encoding.encode(&members)
         }
     }
 }
@@ -91,6 +87,7 @@ async fn apply_floors(shard: &Coordinator, page: &Page) -> Option<()> {
 
 impl state_table::Coordinator for Coordinator {
     type Summary = usize;
+    type Request = Request;
 
     const CHARGED: Option<Charged> = Some(Charged::Messages(WITH_MESSAGES));
 
@@ -98,15 +95,18 @@ impl state_table::Coordinator for Coordinator {
         super::idle::check(self)
     }
 
-    fn call(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
+    fn call(
+        self: Arc<Self>,
+        request: Request,
+        encoding: Encoding,
+    ) -> BoxFuture<'static, Result<Bytes, TopicError>> {
         Box::pin(async move {
-            let request = decode(&request)?;
             match &request {
                 Request::List(page) => _ = apply_floors(&self, page).await,
                 Request::Ended { members, .. } if members.is_empty() => self.check_groups(),
                 _ => {}
             }
-            let answer = self.with(|state| answer(&self, state, request));
+            let answer = self.with(|state| answer(&self, state, request, encoding));
             self.sync().await.map(|()| answer).map_err(|_| TopicError::NotReady)
         })
     }
@@ -116,8 +116,12 @@ impl state_table::Coordinator for Coordinator {
 pub(crate) struct Requests(pub(super) Arc<StateTable<Coordinator>>);
 
 impl Requests {
+    pub(super) fn describe_answers(rpc: &Rpc) {
+        rpc.describe::<(MqttSession, Statistics)>();
+    }
+
     async fn call<T: DeserializeOwned>(&self, shard: ShardId, request: Request) -> Result<T, TopicError> {
-        decode(&self.0.call(&shard, encode(&request)).await?)
+        self.0.call(&shard, &request).await
     }
 
     /// The sums over a namespace, or `None` if a shard does not answer.

@@ -84,6 +84,7 @@ impl Shards {
     pub(crate) fn start(core: &Arc<Core>) -> Arc<Self> {
         let deps = Arc::new(Deps::new(core));
         let shared = deps.clone();
+        Requests::describe_answers(core.rpc());
         let table = StateTable::register(core, Table::MqttSessions, move |shard, rows| {
             start_shard(&shared, shard, &rows)
         });

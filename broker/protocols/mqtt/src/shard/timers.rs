@@ -67,7 +67,10 @@ async fn finish(shard: &Coordinator, will: Will) {
             {
                 sleep(REFUSED_INTERVAL).await
             }
-            Err(_) => { shard.deps.metrics.refused.inc(); break; }
+            Err(_) => {
+                shard.deps.metrics.refused.inc();
+                break;
+            }
             Ok(()) => break,
         }
     }

@@ -1,14 +1,12 @@
 //! Splits input into packets. Memory grows with the bytes that have arrived, never with a declared length.
 
-use geminga_common::framed::{PartialFrame, ReceiveBudget, UNCOUNTED_MAX};
-use tokio::time::timeout;
 use super::websocket::Deframer;
 use super::writer::Output;
 use crate::packet::packet_size;
 use crate::reason::Reason;
 use bytes::BytesMut;
 use geminga_broker_rpc::PeerStream;
-use geminga_common::budget::{Budget, Permit};
+use geminga_common::framed::{PartialFrame, ReceiveBudget, UNCOUNTED_MAX};
 use std::future::poll_fn;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
@@ -16,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead as _, ReadBuf, ReadHalf};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 const READ_BYTES: usize = 16 << 10;
 /// The largest packet before authentication.
@@ -27,31 +25,35 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const RATE_MIN: usize = 1 << 10;
 
 pub(crate) struct Reader {
-source: Source,
-input: BytesMut,
-packet_max: usize,
-partial: Option<PartialFrame>,
+    source: Source,
+    input: BytesMut,
+    packet_max: usize,
+    partial: Option<PartialFrame>,
 }
 
 struct Source {
-stream: ReadHalf<PeerStream>,
-websocket: Option<(Deframer, Arc<Output>)>,
-/// A WebSocket error or close, which is reported after the packets that precede it.
-status: Result<(), Reason>,
+    stream: ReadHalf<PeerStream>,
+    websocket: Option<(Deframer, Arc<Output>)>,
+    /// A WebSocket error or close, which is reported after the packets that precede it.
+    status: Result<(), Reason>,
 }
 
 impl Reader {
-pub(super) fn new(stream: ReadHalf<PeerStream>) -> Self { let source = Source { stream, websocket: None, status: Ok(()) };
- Self { source, input: BytesMut::new(), packet_max: SMALL_PACKET_MAX, partial: None } }
+    pub(super) fn new(stream: ReadHalf<PeerStream>) -> Self {
+        let source = Source { stream, websocket: None, status: Ok(()) };
+        Self { source, input: BytesMut::new(), packet_max: SMALL_PACKET_MAX, partial: None }
+    }
 
-/// Raises the size limit.
-pub(crate) fn allow(&mut self, packet_max: usize) { self.packet_max = packet_max; }
+    /// Raises the size limit.
+    pub(crate) fn allow(&mut self, packet_max: usize) {
+        self.packet_max = packet_max;
+    }
 
-/// Makes large packets fail with [`Reason::Busy`] if the budget refuses them. The allowance is small, because a broker
-/// may have very many devices.
-pub(crate) fn count_in(&mut self, budget: &Arc<ReceiveBudget>, address: &str) {
-self.partial = Some(budget.connection(address, SMALL_PACKET_MAX).with_rate_min(RATE_MIN));
-}
+    /// Makes large packets fail with [`Reason::Busy`] if the budget refuses them. The allowance is small, because a broker
+    /// may have very many devices.
+    pub(crate) fn count_in(&mut self, budget: &Arc<ReceiveBudget>, address: &str) {
+        self.partial = Some(budget.connection(address, SMALL_PACKET_MAX).with_rate_min(RATE_MIN));
+    }
 
     pub(super) fn start_websocket(&mut self, output: Arc<Output>) {
         self.input = BytesMut::new();
@@ -108,29 +110,35 @@ self.partial = Some(budget.connection(address, SMALL_PACKET_MAX).with_rate_min(R
 
     /// Waits for the next packet, and releases the budget of the previous one. Fails if nothing arrives for
     /// `silence_max`.
-pub(crate) async fn next(&mut self, silence_max: Option<Duration>) -> Result<BytesMut, Reason> {
-if let Some(partial) = &mut self.partial { partial.release(); }
-loop {
-if let Some(packet) = self.buffered()? { return Ok(packet); }
-let received = self.input.len();
-let partial = self.partial.as_mut().filter(|_| received > SMALL_PACKET_MAX);
-let silence_max = silence_max.into_iter().chain(partial.is_some().then_some(SILENCE_MAX)).min();
-let fill = poll_fn(|cx| self.source.poll_fill(cx, &mut self.input));
-let read = async { match partial {
-Some(partial) => partial.read(received, fill).await.unwrap_or(Err(Reason::Busy)),
-None => fill.await,
-} };
-match silence_max {
-Some(limit) => timeout(limit, read).await.map_err(|_| Reason::KeepAliveTimeout)??,
-None => read.await?,
-};
-} }
-
+    pub(crate) async fn next(&mut self, silence_max: Option<Duration>) -> Result<BytesMut, Reason> {
+        if let Some(partial) = &mut self.partial {
+            partial.release();
+        }
+        loop {
+            if let Some(packet) = self.buffered()? {
+                return Ok(packet);
+            }
+            let received = self.input.len();
+            let partial = self.partial.as_mut().filter(|_| received > SMALL_PACKET_MAX);
+            let silence_max = silence_max.into_iter().chain(partial.is_some().then_some(SILENCE_MAX)).min();
+            let fill = poll_fn(|cx| self.source.poll_fill(cx, &mut self.input));
+            let read = async {
+                match partial {
+                    Some(partial) => partial.read(received, fill).await.unwrap_or(Err(Reason::Busy)),
+                    None => fill.await,
+                }
+            };
+            match silence_max {
+                Some(limit) => timeout(limit, read).await.map_err(|_| Reason::KeepAliveTimeout)??,
+                None => read.await?,
+            };
+        }
+    }
 }
 
 impl Source {
     /// Completes when the input has grown, so WebSocket pings do not count for the keep-alive. It reads onto the
-/// stack, so that an idle connection has no buffer.
+    /// stack, so that an idle connection has no buffer.
     fn poll_fill(&mut self, cx: &mut Context<'_>, input: &mut BytesMut) -> Poll<Result<usize, Reason>> {
         let mut space = [MaybeUninit::uninit(); READ_BYTES];
         let before = input.len();
@@ -142,12 +150,10 @@ impl Source {
             match &mut self.websocket {
                 None => input.extend_from_slice(buffer.filled()),
                 Some((deframer, output)) => {
-                    self.status =
-                        deframer.feed(buffer.filled_mut(), input, |ping| output.pong(ping))
+                    self.status = deframer.feed(buffer.filled_mut(), input, |ping| output.pong(ping))
                 }
             }
         }
         Poll::Ready(Ok(input.len() - before))
     }
-
 }

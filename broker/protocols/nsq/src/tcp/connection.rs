@@ -1,6 +1,5 @@
 //! The event loop of a connection.
 
-use geminga_common::metrics::Counted;
 use super::consumer::{Consumer, OUTPUT_FULL};
 use super::handshake::Handshake;
 use super::transport::{Progress, Transport};
@@ -10,6 +9,7 @@ use crate::error::{Closed, Code, ProtocolError};
 use crate::publishers::Publishers;
 use crate::wire::{Command, Decoder, Frames, Publish};
 use geminga_broker_gateway::coalescing;
+use geminga_common::metrics::Counted;
 use geminga_common::tls::Acceptor;
 use std::io;
 use std::ops::ControlFlow;
@@ -89,8 +89,8 @@ impl<'a> Connection<'a> {
         let period = heartbeat.unwrap_or(SHRINK_INTERVAL);
         let mut ticks = interval_at(Instant::now() + period, period);
         let mut missed = 0;
-let core = self.cx.core();
-let mut partial = core.receive_budget().connection(self.cx.address, core.config().max_entry());
+        let core = self.cx.core();
+        let mut partial = core.receive_budget().connection(self.cx.address, core.config().max_entry());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.execute_buffered(transport).await?.is_continue() {
             // Decompression can make progress without touching the socket.

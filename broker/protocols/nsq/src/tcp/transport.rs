@@ -1,10 +1,9 @@
 //! The socket with its buffers, and its upgrades to TLS and compression.
 
-use geminga_common::framed::{Input, PartialFrame};
 use crate::error::Closed;
 use crate::wire::{Codec, Compression, Frames};
-use bytes::BytesMut;
 use geminga_common::byte_meter::Meter;
+use geminga_common::framed::{Input, PartialFrame};
 use geminga_common::tls::{Acceptor, PeerCertificate, Stream};
 use std::future::poll_fn;
 use std::io;
@@ -82,23 +81,30 @@ impl Transport {
     }
 
     /// Writes and reads until either makes progress. Cancel-safe.
-pub(super) async fn exchange(&mut self, may_read: bool, partial: &mut PartialFrame) -> Result<Progress, Closed> {
-let incomplete = if may_read { self.input.bytes.len() } else { 0 };
-let mut progress = Progress::Written;
-let exchange = poll_fn(|task| {
-let backlog = self.backlog();
-let _is_flushed = self.poll_flush(task)?;
-if may_read && let Poll::Ready(read) = self.poll_fill(task) { progress = Progress::Read; return Poll::Ready(read); }
-if self.backlog() < backlog { Poll::Ready(Ok(0)) } else { Poll::Pending }
-});
-partial.read(incomplete, exchange).await.map_err(io::Error::other)??;
-Ok(progress)
-}
+    pub(super) async fn exchange(
+        &mut self,
+        may_read: bool,
+        partial: &mut PartialFrame,
+    ) -> Result<Progress, Closed> {
+        let incomplete = if may_read { self.input.bytes.len() } else { 0 };
+        let mut progress = Progress::Written;
+        let exchange = poll_fn(|task| {
+            let backlog = self.backlog();
+            let _is_flushed = self.poll_flush(task)?;
+            if may_read && let Poll::Ready(read) = self.poll_fill(task) {
+                progress = Progress::Read;
+                return Poll::Ready(read);
+            }
+            if self.backlog() < backlog { Poll::Ready(Ok(0)) } else { Poll::Pending }
+        });
+        partial.read(incomplete, exchange).await.map_err(io::Error::other)??;
+        Ok(progress)
+    }
 
     /// Frees the buffers that are empty.
     pub(super) fn shrink(&mut self) {
         self.input.shrink();
-self.compressed_input.shrink();
+        self.compressed_input.shrink();
         self.out.0.shrink_to_fit();
         self.sending.shrink_to_fit();
     }
@@ -139,12 +145,16 @@ self.compressed_input.shrink();
         }
     }
 
-/// Returns the bytes that were read from the socket, which are none if earlier ones were decompressed instead.
-fn poll_fill(&mut self, task: &mut Context<'_>) -> Poll<Result<usize, Closed>> {
-if let Some(codec) = &mut self.codec && codec.decode(&mut self.compressed_input.bytes, &mut self.input.bytes)? { return Poll::Ready(Ok(0)); }
-let input = if self.codec.is_some() { &mut self.compressed_input } else { &mut self.input };
-let read = ready!(pin!(input.read(&mut self.stream, READ_MAX)).poll(task))?;
-self.meter.received(&input.bytes[input.bytes.len() - read..]);
-Poll::Ready(if read == 0 { Err(Closed::ByClient) } else { Ok(read) })
-}
+    /// Returns the bytes that were read from the socket, which are none if earlier ones were decompressed instead.
+    fn poll_fill(&mut self, task: &mut Context<'_>) -> Poll<Result<usize, Closed>> {
+        if let Some(codec) = &mut self.codec
+            && codec.decode(&mut self.compressed_input.bytes, &mut self.input.bytes)?
+        {
+            return Poll::Ready(Ok(0));
+        }
+        let input = if self.codec.is_some() { &mut self.compressed_input } else { &mut self.input };
+        let read = ready!(pin!(input.read(&mut self.stream, READ_MAX)).poll(task))?;
+        self.meter.received(&input.bytes[input.bytes.len() - read..]);
+        Poll::Ready(if read == 0 { Err(Closed::ByClient) } else { Ok(read) })
+    }
 }

@@ -2,13 +2,10 @@
 
 use super::link::{Answer, Description, Event, Join, Notice, Request};
 use super::locks::{Claim, Locks};
-use bytes::Bytes;
-use futures::future::BoxFuture;
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_gateway::Core;
 use geminga_broker_gateway::state_table::{Coordinator, Idle, Shard, StateTable};
 use geminga_broker_rpc::{Sender, Stream};
-use geminga_broker_rules::TopicError;
 use geminga_common::clock::Clock;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -46,17 +43,12 @@ struct GroupShard {
 
 impl Coordinator for GroupShard {
     type Summary = ();
+    type Request = ();
 
     fn idle(&self) -> Option<Idle<()>> {
         let mut locks = self.locks.lock();
         drop(self.shard.write(locks.expire(self.clock.mono())));
         locks.is_empty().then_some(Idle { due_ms: None, summary: () })
-    }
-
-    fn call(self: Arc<Self>, _: Bytes) -> BoxFuture<'static, Result<Bytes, TopicError>> {
-        Box::pin(async {
-            Err(TopicError::NotAllowed("RocketMQ groups are reached through streams".to_owned()))
-        })
     }
 }
 

@@ -4,13 +4,11 @@ use super::context::{Context, Notice};
 use super::dispatch::{self, Response};
 use super::error::ResponseCode;
 use super::frame::{Command, Malformed, frame_size};
-use geminga_common::framed::Output;
-use bytes::Bytes;
-use std::future::poll_fn;
 use super::transactions;
 use crate::calls::{Check, CheckBack};
 use crate::grpc::Budgets;
 use crate::login::Peer;
+use bytes::Bytes;
 use bytes::{BufMut as _, BytesMut};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -18,7 +16,9 @@ use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_gateway::topic_changes::TopicChanges;
 use geminga_common::budget::{Budget, Permit};
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::framed::Output;
 use geminga_common::tls::Stream;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -69,9 +69,16 @@ struct Connection<'a> {
 }
 
 /// A body that counts against the connection's budget until it is written.
-struct ChargedBody { body: Bytes, _charge: Permit }
+struct ChargedBody {
+    body: Bytes,
+    _charge: Permit,
+}
 
-impl AsRef<[u8]> for ChargedBody { fn as_ref(&self) -> &[u8] { &self.body } }
+impl AsRef<[u8]> for ChargedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
 
 /// Serves a connection whose first byte is already read.
 pub(crate) async fn serve(
@@ -135,12 +142,15 @@ impl Connection<'_> {
         let mut writer = meter.clone().wrap(writer);
         let mut idle = pin!(sleep(context.peer.deps.core.config().handshake_timeout()));
         let mut closed = pin!(context.closed.cancelled());
-        let mut partial = context.peer.deps.core.receive_budget().connection(&context.remote, FRAME_BYTES_MAX);
-let mut is_authenticated = false;
+        let mut partial =
+            context.peer.deps.core.receive_budget().connection(&context.remote, FRAME_BYTES_MAX);
+        let mut is_authenticated = false;
         let mut charging = None::<BoxFuture<'_, Permit>>;
         while self.refusals < REFUSALS_MAX {
             self.start_requests()?;
-if self.arriving.1.is_none() { partial.release(); }
+            if self.arriving.1.is_none() {
+                partial.release();
+            }
             if !is_authenticated && !context.callers.is_empty() {
                 is_authenticated = true;
                 permit.set_active();
@@ -159,8 +169,8 @@ if self.arriving.1.is_none() { partial.release(); }
                 }));
             }
             let has_output = !self.output.is_flushed();
-let write = poll_fn(|task| self.output.poll_write(task, &mut writer, usize::MAX));
-let mut space = (&mut self.input).limit(missing.max(LARGE_BYTES));
+            let write = poll_fn(|task| self.output.poll_write(task, &mut writer, usize::MAX));
+            let mut space = (&mut self.input).limit(missing.max(LARGE_BYTES));
             tokio::select! {
                 biased;
                 Some(done) = self.requests.next() => self.finish(done),
@@ -194,14 +204,14 @@ let mut space = (&mut self.input).limit(missing.max(LARGE_BYTES));
             && self.output.len() < UNSENT_BYTES_MAX
     }
 
-fn send(&mut self, command: Command, charge: Option<Permit>) {
-command.encode_head(self.output.tail());
-let body = match charge {
-Some(_charge) => Bytes::from_owner(ChargedBody { body: command.body, _charge }),
-None => command.body,
-};
-self.output.push(&body);
-}
+    fn send(&mut self, command: Command, charge: Option<Permit>) {
+        command.encode_head(self.output.tail());
+        let body = match charge {
+            Some(_charge) => Bytes::from_owner(ChargedBody { body: command.body, _charge }),
+            None => command.body,
+        };
+        self.output.push(&body);
+    }
 
     fn start_requests(&mut self) -> Result<(), Malformed> {
         let context = self.context;

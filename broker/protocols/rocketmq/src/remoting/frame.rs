@@ -10,8 +10,8 @@
 //! A binary header has the code (2 bytes), language (1), version (2), request id (4) and flags (4). The remark and the
 //! fields follow, each after its length (4). A field is a name and a value, after their lengths (2 and 4).
 
-use bytes::BytesMut;
 use super::error::{Refusal, ResponseCode, Result};
+use bytes::BytesMut;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
@@ -359,7 +359,8 @@ mod tests {
         let [code, id, flags] = [(); 3].map(|()| i32::from(rng.next_u64() as i16));
         let command =
             Command { code, id, flags, version: VERSION.into(), is_binary: rng.below(2) == 0, ..command };
-        let mut frame = BytesMut::new(); command.encode_head(&mut frame);
+        let mut frame = BytesMut::new();
+        command.encode_head(&mut frame);
         frame.extend(&command.body);
         (command, frame.into())
     }
