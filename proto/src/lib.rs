@@ -20,12 +20,8 @@
 //! - [`checksum`], [`murmur`]: CRC32C and the key hash
 //! - [`test_support`]: the fuzzing entry point
 //!
-//! Admin REST API:
-//! - [`admin`]: the JSON bodies that the broker and the CLI share
-//!
 //! `wire` holds the protobuf primitives for the hand-written codecs.
 
-pub mod admin;
 pub mod batch;
 pub mod broker_entry;
 pub mod checksum;

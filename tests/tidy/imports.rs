@@ -7,6 +7,7 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-proto", ""),
     ("tonic-prost-build", ""),
     ("geminga-common", "buffer-pool"),
+    ("geminga-api", "common"),
     ("geminga-bookie-client", "common proto"),
     ("geminga-bookie", "common proto bookie-client"),
     ("geminga-offload", "common proto"),
@@ -15,9 +16,9 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-wal", "common bookie-client offload"),
     ("geminga-broker-dispatch", "common"),
     ("geminga-broker-backup", "common"),
-    ("geminga-broker-catalog", "common bookie-client broker-storage"),
+    ("geminga-broker-catalog", "common api bookie-client broker-storage"),
     ("geminga-broker-schema", "common broker-catalog"),
-    ("geminga-broker-auth", "common broker-catalog"),
+    ("geminga-broker-auth", "common api broker-catalog"),
     ("geminga-broker-rpc", "common"),
     ("geminga-broker-cluster", "common bookie-client broker-storage broker-catalog broker-rpc"),
     ("geminga-broker-queue", "common"),
@@ -51,11 +52,11 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-shared-features", ""),
     ("geminga-buffer-pool", ""),
     ("geminga-allocator", "buffer-pool"),
-    ("geminga-admin", "common proto offload broker-backup"),
+    ("geminga-admin", "common api proto offload broker-backup"),
     ("geminga-perf", "common proto admin"),
 ];
 /// What `BASE` stands for: the packages whose types appear in the interface of the gateway.
-const BASE: &str = "common bookie-client broker-dispatch broker-catalog broker-schema broker-auth \
+const BASE: &str = "common api bookie-client broker-dispatch broker-catalog broker-schema broker-auth \
     broker-cluster broker-queue broker-rpc broker-rules";
 const STORAGE: &str = "offload broker-backup broker-storage broker-wal";
 /// These packages may import all others.

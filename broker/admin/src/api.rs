@@ -153,18 +153,6 @@ pub struct BacklogAnalysis {
     pub span: Option<(Position, Position)>,
 }
 
-/// A number of messages. Each chunk of a chunked message counts as one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, schemars::JsonSchema)]
-pub struct MessageCount {
-    /// The number of messages.
-    pub messages: u64,
-    /// The number of entries that hold them.
-    pub entries: u64,
-    /// If false, both numbers are lower bounds: the backlog has more than 1000 gaps or partly acknowledged
-    /// batches, or a filter and more than 10000 entries; or some messages are only in the compacted view.
-    pub exact: bool,
-}
-
 /// The id and service URLs of a broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerAddresses {

@@ -1,9 +1,10 @@
 //! What consumer groups add to the backlog and the consumers of topics.
 
 use crate::backend::Backend;
-use geminga_broker_gateway::groups::{GroupQuery, GroupStatus};
+use geminga_api::Activity;
+use geminga_api::groups::GroupStatus;
+use geminga_broker_gateway::groups::GroupQuery;
 use geminga_common::names::{NamespaceName, TopicName};
-use geminga_proto::admin::Activity;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 

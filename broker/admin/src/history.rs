@@ -1,51 +1,14 @@
 //! This broker's traffic during the last hour. It is kept in memory, so it starts again with the process.
 
+use geminga_api::history::Sample;
 use geminga_common::names::TenantName;
 use parking_lot::Mutex;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 /// Samples end at multiples of this, so that those of different brokers can be added.
 pub(crate) const INTERVAL_MS: u64 = 10_000;
 const KEPT_MS: u64 = 3_600_000;
-
-/// The traffic during 10 seconds. Rates are per second.
-#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Sample {
-    /// The end of the interval, in milliseconds since 1970.
-    pub(crate) time: u64,
-    rate_in: f64,
-    rate_out: f64,
-    throughput_in: f64,
-    throughput_out: f64,
-    /// Client connections, including those that brokers relay to each other.
-    connections: u64,
-    /// The latest count, which is renewed every minute while there is traffic. Null before the first.
-    backlog_messages: Option<u64>,
-    /// The median publish latency of the slowest broker. Null if nothing was published.
-    latency_median_ms: Option<f64>,
-    /// The same for the 99th percentile.
-    latency_p99_ms: Option<f64>,
-}
-
-impl Sample {
-    /// Adds another broker's sample of the same time.
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.rate_in += other.rate_in;
-        self.rate_out += other.rate_out;
-        self.throughput_in += other.throughput_in;
-        self.throughput_out += other.throughput_out;
-        self.connections += other.connections;
-        self.backlog_messages =
-            self.backlog_messages.into_iter().chain(other.backlog_messages).reduce(|a, b| a + b);
-        let slowest = |a: Option<f64>, b| a.into_iter().chain(b).reduce(f64::max);
-        self.latency_median_ms = slowest(self.latency_median_ms, other.latency_median_ms);
-        self.latency_p99_ms = slowest(self.latency_p99_ms, other.latency_p99_ms);
-    }
-}
 
 /// The messages in, messages out, bytes in and bytes out.
 pub(crate) type Traffic = [u64; 4];

@@ -17,7 +17,7 @@
 //! | `concurrent`, `maps` | concurrent futures and maps that generate little code |
 //! | `explain`, `browse` | explain and doctor; browsing and redrive |
 //! | `human`, `paths` | numbers, sizes and durations for people; the paths of outgoing requests |
-//! | `stats`, `partitioned_stats` | stats in Pulsar's JSON format, and their sum over partitions |
+//! | `stats` | the figures of a topic that only `/metrics` reports |
 //! | `history` | the traffic of the last hour |
 //! | `metrics` | the Prometheus metrics page |
 //! | `enforced_policies` | the policies that the broker enforces |
@@ -49,7 +49,6 @@ mod maps;
 mod message;
 mod message_headers;
 mod metrics;
-mod partitioned_stats;
 mod path_pattern;
 mod paths;
 mod position;

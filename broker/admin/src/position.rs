@@ -6,11 +6,11 @@
 use super::api::Target;
 use super::request::{Request, typed};
 use super::response::RestError;
+use geminga_api::MessageId;
 use geminga_broker_catalog::lenient_json;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::TopicName;
-use geminga_proto::admin::MessageId;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;

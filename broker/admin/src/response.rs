@@ -3,6 +3,7 @@
 use super::api::{ApiError, PartialPosition};
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
+use geminga_api::{ErrorBody, MessageId};
 use geminga_broker_auth::AuthError;
 use geminga_broker_catalog::{NamespaceError, ResolveError};
 use geminga_broker_cluster::ownership::Member;
@@ -12,7 +13,6 @@ use geminga_broker_websocket::Failure;
 use geminga_common::error::Coded as _;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::NameError;
-use geminga_proto::admin::{ErrorBody, MessageId};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -4,9 +4,8 @@
 //! consumers and every transactional id to producers, but only until an ACL covers that name.
 
 use crate::subject::Subject;
-use geminga_broker_catalog::acls::{
-    Acl, Acls, CLUSTER_NAME, Operation, PatternType, ResourceType, Verdict, WILDCARD, leave_out_names,
-};
+use geminga_api::acls::{Acl, CLUSTER_NAME, Operation, PatternType, ResourceType, WILDCARD};
+use geminga_broker_catalog::acls::{Acls, Verdict, leave_out_names};
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::reserved::{
     AMQP_SUBSCRIPTION, COMPACTION_SUBSCRIPTION, HOLD_SUBSCRIPTION, MQTT_TOPIC,

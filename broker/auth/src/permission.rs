@@ -1,7 +1,7 @@
 //! Permissions and resources, in the terms of Pulsar's authorization model.
 #![allow(missing_docs)] // the operations have Pulsar's names
 
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use geminga_common::names::{NamespaceName, SubscriptionName, TenantName, TopicName};
 use serde::Serialize;
 use std::fmt;

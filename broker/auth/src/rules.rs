@@ -1,7 +1,7 @@
 //! A role's ACLs for the names of one protocol, compiled for the checks of a connection.
 
 use crate::mqtt_filter::{contains, fill, matches, overlaps};
-use geminga_broker_catalog::acls::{Acl, Operation};
+use geminga_api::acls::{Acl, Operation};
 use geminga_broker_catalog::{AclPattern, NamespaceAcls};
 use std::sync::Arc;
 

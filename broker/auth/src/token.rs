@@ -6,7 +6,7 @@
 use crate::AuthError::{self, Refused};
 use crate::Identity;
 use aws_lc_rs::digest;
-use geminga_broker_catalog::RevokedToken;
+use geminga_api::users::RevokedToken;
 use jsonwebtoken::{Algorithm, DecodingKey, Header};
 use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::{Map, Value};

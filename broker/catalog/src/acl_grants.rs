@@ -1,28 +1,13 @@
 //! Shows the grants of a namespace as ACLs, and its simple ACLs as grants, so that the tools of either kind see and
 //! can remove what the others have allowed.
 
-use crate::acls::{Acl, Acls, Operation, PatternType, ResourceType, WILDCARD};
+use crate::acls::Acls;
 use crate::policies::{AuthAction, AuthPolicies};
+use geminga_api::acls::{Acl, Operation, PatternType, ResourceType, WILDCARD};
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 
 type Roles = BTreeMap<String, BTreeSet<AuthAction>>;
-
-impl Acl {
-    /// The actions of the grant that is closest to this ACL; none if no grant is.
-    #[must_use]
-    pub fn actions(&self) -> &'static [AuthAction] {
-        use AuthAction::{Consume, Produce};
-        match (self.resource, self.operation) {
-            _ if self.deny || self.pattern != PatternType::Literal || !self.is_for_one_role() => &[],
-            (ResourceType::Topic, Operation::Read) => &[Consume],
-            (ResourceType::Topic, Operation::Write) => &[Produce],
-            (ResourceType::Topic, Operation::All) => &[Consume, Produce],
-            (ResourceType::Group, Operation::Read | Operation::All) if self.name != WILDCARD => &[Consume],
-            _ => &[],
-        }
-    }
-}
 
 /// The ACL for one action of a grant.
 fn acl_of(resource: ResourceType, name: &str, role: &str, action: AuthAction) -> Option<Acl> {
@@ -40,7 +25,7 @@ impl AuthPolicies {
     /// Adds the grant that is closest to an ACL. Returns whether there is one.
     pub fn add(&mut self, namespace: &NamespaceName, acl: &Acl) -> bool {
         let roles = match (acl.resource, acl.name.as_str()) {
-            _ if acl.actions().is_empty() => return false,
+            _ if granted_actions(acl).is_empty() => return false,
             (ResourceType::Topic, WILDCARD) => &mut self.namespace_auth,
             (ResourceType::Topic, name) => {
                 match TopicName::new(Domain::Persistent, namespace.clone(), name) {
@@ -54,7 +39,7 @@ impl AuthPolicies {
                 return true;
             }
         };
-        roles.entry(acl.role.clone()).or_default().extend(acl.actions());
+        roles.entry(acl.role.clone()).or_default().extend(granted_actions(acl));
         true
     }
 
@@ -108,5 +93,19 @@ impl AuthPolicies {
             grants.add(namespace, acl);
         }
         grants
+    }
+}
+
+/// The actions of the grant that is closest to this ACL; none if no grant is.
+#[must_use]
+pub fn granted_actions(acl: &Acl) -> &'static [AuthAction] {
+    use AuthAction::{Consume, Produce};
+    match (acl.resource, acl.operation) {
+        _ if acl.deny || acl.pattern != PatternType::Literal || !acl.is_for_one_role() => &[],
+        (ResourceType::Topic, Operation::Read) => &[Consume],
+        (ResourceType::Topic, Operation::Write) => &[Produce],
+        (ResourceType::Topic, Operation::All) => &[Consume, Produce],
+        (ResourceType::Group, Operation::Read | Operation::All) if acl.name != WILDCARD => &[Consume],
+        _ => &[],
     }
 }

@@ -14,7 +14,6 @@
 //! | `creation` | rules for loading and auto-creating topics |
 //! | `listing`, [`reserved`] | topic list hash and pattern filter; the broker's own topics, subscriptions and tables |
 //! | [`kafka_configs`], `cleanup` | topic configs, and the retention and compaction that they ask for |
-//! | [`inventory`] | the sessions, queues and exchanges that protocols report to the admin API |
 //! | `topic_directory` | the identity and settings of all topics of a namespace, in memory |
 //! | `topic_lists` | watches of a namespace's topic list, shared by all clients |
 //! | `record_cache` | in-memory copies of records, updated by watches and local writes |
@@ -34,7 +33,6 @@ pub mod clusters;
 mod codec;
 mod creation;
 mod error;
-pub mod inventory;
 pub mod kafka_configs;
 pub mod lenient_json;
 mod listing;
@@ -57,6 +55,7 @@ mod user_roles;
 #[cfg(test)]
 mod tests;
 
+pub use acl_grants::granted_actions;
 pub use case_folding::case_folding_steps;
 pub use changes::{Changes, Feed, Scope};
 pub use cleanup::Cleanup;
@@ -81,17 +80,15 @@ pub use registry::backup_holds::{BackupHolds, is_in_scope};
 pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
 pub use registry::incarnations::Incarnations;
-pub use registry::login_records::{
-    Account, LoginRecords, MosquittoSalt, RevokedToken, ScramCredential, ScramMechanism, User,
-};
+pub use registry::login_records::{Account, LoginRecords, MosquittoSalt, ScramCredential, User};
 pub use registry::metadata_quota::{Admission, MetadataQuota};
 pub use registry::non_persistent::NonPersistentRecords;
 pub use registry::placement_records::{
     IsolationPolicy, PlacementPolicies, PlacementRecords, whole_name_pattern,
 };
-pub use registry::quota_records::{MetadataLimits, QuotaRecords, ResourceGroup, TenantQuota};
+pub use registry::quota_records::{QuotaRecords, ResourceGroup};
 pub use registry::restores::{RestoreRecord, Restores};
-pub use registry::secret_records::{SecretRecords, SecretsStatus};
+pub use registry::secret_records::SecretRecords;
 pub use registry::settings::{BrokerSettings, SettingError, SettingRecords};
 pub use registry::sweep::{Deleted, Sweep, Sweeper};
 pub use registry::topics::Deletion;
@@ -101,4 +98,4 @@ pub use topic_directory::{TopicDescription, TopicDirectory};
 pub use topic_lists::TopicLists;
 pub use topic_lists::{TopicListUpdate, TopicListWatcher, WatchError};
 pub use topic_policies::{TopicPolicies, TopicRecord};
-pub use user_roles::{user_of_role, user_role};
+pub use user_roles::user_role;

@@ -1,8 +1,9 @@
 //! All ACLs of a namespace in memory: those in its own record, and those with records of their own.
 
-use crate::acls::{self, Acl, Acls, ResourceType};
+use crate::acls::{self, Acls, text_bytes};
 use crate::error::NamespaceError;
 use crate::name_pattern::{self, Classes, NamePattern, ROLE_WEIGHT_MAX};
+use geminga_api::acls::{Acl, ResourceType};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
@@ -61,12 +62,12 @@ impl NamespaceAcls {
             let pattern = || AclPattern { text: acl.name.clone(), classes, compiled: OnceLock::new() };
             self.patterns.entry(acl.clone()).or_insert_with(|| Arc::new(pattern()));
         }
-        self.text_bytes += acl.text_bytes();
+        self.text_bytes += text_bytes(&acl);
         self.list.insert(acl.clone());
     }
 
     pub(crate) fn remove(&mut self, acl: &Acl) {
-        self.text_bytes -= acl.text_bytes();
+        self.text_bytes -= text_bytes(&acl);
         self.list.remove_one(acl);
         if !self.list.contains(acl) {
             self.patterns.remove(acl);
@@ -83,7 +84,7 @@ impl NamespaceAcls {
         if added.is_empty() {
             return Ok(());
         }
-        let bytes = |acls: &[Acl]| acls.iter().map(Acl::text_bytes).sum::<usize>();
+        let bytes = |acls: &[Acl]| acls.iter().map(text_bytes).sum::<usize>();
         let count = (self.all().len() + added.len()).saturating_sub(removed.len());
         let text_bytes = (self.text_bytes + bytes(added)).saturating_sub(bytes(removed));
         acls::check_size(count, text_bytes).map_err(NamespaceError::Refused)?;

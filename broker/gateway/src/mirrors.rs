@@ -1,7 +1,7 @@
 //! Connects the REST API to the protocol that runs mirrors.
 
 use futures::future::BoxFuture;
-use geminga_broker_catalog::mirrors::{Mirror, MirrorStatus, Promotion};
+use geminga_api::mirrors::{Mirror, MirrorStatus, Promotion};
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_rpc::Caller;
 use geminga_common::names::NamespaceName;

@@ -4,10 +4,9 @@
 //! sizes of the bundles that it tracks. It rewrites only the records that have changed, and watches those of
 //! other brokers, so a quiet tenant causes no work.
 
-use geminga_broker_catalog::{Changes, MetadataLimits, Namespaces, RecordCache, Scope, decode, encode};
+use geminga_api::quotas::{Activity, StorageActivity, TenantUsage};
+use geminga_broker_catalog::{Changes, Namespaces, RecordCache, Scope, decode, encode};
 use geminga_broker_cluster::ownership::orphans;
-pub use geminga_broker_rules::quota::Activity;
-pub use geminga_broker_rules::quota::activity::StorageActivity;
 use geminga_broker_rules::quota::storage::Size;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_topic::TopicHandle;
@@ -25,40 +24,6 @@ use tokio::sync::Mutex;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest time between two reactions to changes in the metadata.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// What a tenant uses.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, schemars::JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct TenantUsage {
-    /// Traffic and connections.
-    #[serde(flatten)]
-    pub activity: Activity,
-    /// Bytes and requests by storage class.
-    #[serde(flatten)]
-    pub storage: StorageActivity,
-    /// Bytes on bookies or in the object store, without replicas.
-    pub storage_size: u64,
-    /// The part of `storageSize` that is in the object store.
-    pub offloaded_storage_size: u64,
-    /// Topics, with each partition counted as one.
-    pub topics: u64,
-}
-
-/// What a tenant uses, with its metadata.
-#[derive(Serialize, schemars::JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct FullUsage {
-    /// Traffic, storage and topics.
-    #[serde(flatten)]
-    pub usage: TenantUsage,
-    /// Namespaces.
-    pub namespaces: u64,
-    /// Bytes of schemas, ACLs, users, policies and AMQP declarations.
-    pub metadata_bytes: u64,
-    /// The limits of these two, including the defaults.
-    #[serde(flatten)]
-    pub limits: MetadataLimits,
-}
 
 /// One broker's figures for one tenant, as they are stored.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -3,8 +3,7 @@
 use crate::departure::{GRACE, Relayed, departure, until};
 use crate::handshake::Service;
 use crate::header::{Caller, Header, Kind};
-use crate::message::Wire;
-use crate::message::{HEADER, decode_call, put_call};
+use crate::message::{HEADER, Wire, decode_call, put_call};
 #[cfg(feature = "test-util")]
 use crate::protobuf::schema::Schema;
 use crate::protobuf::{decode, encode};

@@ -152,7 +152,7 @@ struct BundleStats {
 struct Table {
     namespaces: HashMap<NamespaceName, Vec<BundleStats>>,
     /// The namespaces in which a read is in progress or has failed.
-    unfinished: BTreeSet<NamespaceName>,
+    unfinished: HashSet<NamespaceName>,
     settled: HashMap<TopicName, (OwnerEpoch, Settled)>,
     jobs_started: u64,
 }

@@ -2,8 +2,9 @@
 
 use super::backlog_analysis;
 use super::topic_requests::Backend;
-use crate::api::{ApiError, MessageCount};
+use crate::api::ApiError;
 use futures::{StreamExt as _, TryStreamExt as _};
+use geminga_api::MessageCount;
 use geminga_broker_rules::MessageEstimate;
 use geminga_broker_topic::snapshot::Snapshot;
 use geminga_broker_topic::{AdminRequest, BacklogRange, UnackedRuns};

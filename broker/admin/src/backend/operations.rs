@@ -5,10 +5,11 @@ use super::{backlog_analysis, positions, stats, topic_stats};
 use crate::api::{
     ApiError, BacklogAnalysis, BrokerAddresses, PartialPosition, StatsOptions, StoredEntry, Target,
 };
-use crate::stats::{InternalStats, TopicStats};
+use crate::stats::TopicStats;
+use geminga_api::InternalStats;
+use geminga_api::quotas::TenantUsage;
 use geminga_broker_cluster::TlsUrls;
 use geminga_broker_cluster::ownership::Member;
-use geminga_broker_node::usage::TenantUsage;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_broker_topic::snapshot::CompactionStatus;
 use geminga_broker_topic::{AdminRequest as Request, DelayedMessages, TopicHandle};
@@ -390,7 +391,7 @@ impl Backend {
         &self,
         topic: &TopicName,
         backlog: Option<(&SubscriptionName, geminga_broker_topic::BacklogRange)>,
-    ) -> Result<crate::api::MessageCount, ApiError> {
+    ) -> Result<geminga_api::MessageCount, ApiError> {
         match backlog {
             Some((name, range)) => super::message_count::unacked(self, topic, name, range).await,
             None => super::message_count::stored(self, topic).await,

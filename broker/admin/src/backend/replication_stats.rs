@@ -1,6 +1,6 @@
 //! The `replication` field of a topic's stats: its own replicators, and those that publish to it.
 
-use crate::stats::ReplicatorStats;
+use geminga_api::stats::ReplicatorStats;
 use geminga_broker_catalog::clusters::{source_cluster, target_cluster};
 use geminga_broker_rules::iso_time::iso_utc;
 use geminga_broker_topic::snapshot::Snapshot;

@@ -1,10 +1,9 @@
 //! Converts topic snapshots to Pulsar's stats. Rates are averages over the last 30 to 60 seconds.
 
 use crate::maps::CollectMap as _;
-use crate::stats::{
-    CompactedLedger, CompactionStats, ConsumerStats, CursorStats, DrainingHash, InternalStats, LedgerStats,
-    PublisherStats, SubscriptionStats, TopicStats,
-};
+use crate::stats::{TopicMetrics, TopicStats};
+use geminga_api::stats::{CompactionStats, ConsumerStats, DrainingHash, PublisherStats, SubscriptionStats};
+use geminga_api::{CompactedLedger, CursorStats, InternalStats, LedgerStats};
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_dispatch::SubscriptionType;
 use geminga_broker_gateway::session::Admin;
@@ -46,7 +45,6 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         last_offload_ledger_id: topic.offload.last_ledger.map_or(0, |ledger| ledger.0),
         last_offload_success_time_stamp: topic.offload.last_success_ms,
         last_offload_failure_time_stamp: topic.offload.last_failure_ms,
-        offload: topic.ledger.offload,
         backlog_size,
         backlog_quota_limit_size: limit(topic.quota.size_limit),
         backlog_quota_limit_time: limit(topic.quota.age_limit_ms.map(|ms| ms / 1000)),
@@ -55,8 +53,6 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         delayed_message_index_size_in_bytes: subscriptions.iter().map(|sub| sub.delay_index_bytes).sum(),
         publish_wait_reason: topic.publish_wait().map(str::to_owned),
         offload_wait_reason: topic.offload.wait.clone(),
-        offload_releases_waiting: topic.offload.releases_waiting,
-        storage_rates: topic.storage_rates.clone(),
         publish_rate_limited_times: topic.publishing.throttled_times,
         publishers: publishers.map(publisher).collect(),
         replication: super::replication_stats::by_cluster(topic),
@@ -75,7 +71,6 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         ongoing_txn_count: topic.transactions.open,
         committed_txn_count: topic.transactions.committed,
         aborted_txn_count: topic.transactions.aborted,
-        coordinator: topic.coordinator,
         non_contiguous_deleted_messages_ranges: topic.subscriptions.iter().map(|sub| sub.hole_ranges).sum(),
         non_contiguous_deleted_messages_ranges_serialized_size: topic
             .subscriptions
@@ -85,6 +80,12 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         owner_broker: Some(geminga_broker_cluster::authority(&broker.cluster().addresses().http).to_owned()),
         topic_creation_time_stamp: topic.created_ms,
         last_publish_time_stamp: topic.publishing.last_publish_ms,
+        metrics: TopicMetrics {
+            offload: topic.ledger.offload,
+            offload_releases_waiting: topic.offload.releases_waiting,
+            storage_rates: topic.storage_rates.clone(),
+            coordinator: topic.coordinator,
+        },
         ..TopicStats::unused()
     }
 }

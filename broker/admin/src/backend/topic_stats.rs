@@ -3,7 +3,8 @@
 
 use super::topic_requests::Backend;
 use crate::api::{ApiError, StatsOptions};
-use crate::stats::{ExtendedStats, TopicStats};
+use crate::stats::TopicStats;
+use geminga_api::stats::ExtendedStats;
 use geminga_broker_topic::snapshot::Snapshot;
 use geminga_common::names::TopicName;
 use std::time::Duration;

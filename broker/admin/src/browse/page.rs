@@ -8,11 +8,11 @@ use crate::maps::CollectMap as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use geminga_api::{BrowsedMessage, MessagePage, ValueEncoding};
 use geminga_broker_schema::{DECODED_BYTES_MAX, History, ValueDecoder};
 use geminga_broker_topic::AdminRequest;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::{BrowsedMessage, MessagePage, ValueEncoding};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 

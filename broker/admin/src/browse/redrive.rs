@@ -7,6 +7,7 @@ use super::scan::{Found, Scan, Selection};
 use crate::api::{ApiError, ApiFuture, Target};
 use crate::backend::Backend;
 use crate::response::{RestError, RestResult};
+use geminga_api::RedriveResult;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_broker_catalog::NamespaceError;
 use geminga_broker_gateway::Session;
@@ -19,7 +20,6 @@ use geminga_broker_websocket::gateway::{
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::RedriveResult;
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 use parking_lot::Mutex;
 use schemars::JsonSchema;

@@ -7,8 +7,9 @@ use crate::browse::Cursor;
 use crate::paths;
 use crate::response::{RestError, RestResult};
 use axum::http::{Method, StatusCode};
+use geminga_api::schemas::SchemaInfo;
+use geminga_api::{RedriveRequest, RedriveResult};
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName, percent_encode};
-use geminga_proto::admin::{RedriveRequest, RedriveResult};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,9 +50,14 @@ pub(super) async fn publish(visit: &Visit<'_>) -> RestResult<Outcome> {
     let mut request =
         json!({ "messages": [{ "payload": payload, "key": visit.field("key"), "properties": properties }] });
     let name = paths::topic_name(&topic.base());
-    match visit.get(&format!("/admin/v2/schemas/{}/schema", name.split_once('/').unwrap_or_default().1)).await
+    match visit
+        .read::<SchemaInfo>(&format!(
+            "/admin/v2/schemas/{}/schema",
+            name.split_once('/').unwrap_or_default().1
+        ))
+        .await
     {
-        Ok(schema) => request["schemaVersion"] = schema["version"].clone(),
+        Ok(schema) => request["schemaVersion"] = schema.version.into(),
         Err(error) if error.status == StatusCode::NOT_FOUND => {
             request["valueSchema"] = json!(r#"{"type":"BYTES"}"#)
         }

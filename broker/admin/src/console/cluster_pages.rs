@@ -10,6 +10,7 @@ use crate::forward::Call;
 use crate::paths;
 use crate::response::RestResult;
 use axum::http::Method;
+use geminga_api::{BrokerOverview, ClusterOverview};
 use geminga_common::names::{Domain, TopicName, percent_encode};
 use serde_json::json;
 
@@ -59,17 +60,24 @@ pub(super) async fn tenants(visit: &Visit<'_>) -> RestResult<Outcome> {
 }
 
 pub(super) async fn brokers(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let mut overview = visit.get("/admin/v2/overview").await?;
-    let cluster = percent_encode(overview["cluster"].as_str().unwrap_or_default());
-    for broker in overview["brokers"].as_array_mut().into_iter().flatten() {
-        if broker["bundles"].as_u64() > Some(LISTED_BUNDLES_MAX) {
-            continue;
-        }
-        let id = percent_encode(broker["id"].as_str().unwrap_or_default());
-        broker["owned"] =
-            section(visit.get(&format!("/admin/v2/brokers/{cluster}/{id}/ownedNamespaces")).await);
+    let overview: ClusterOverview = visit.read("/admin/v2/overview").await?;
+    let cluster = percent_encode(&overview.cluster);
+    let mut brokers = Vec::new();
+    for broker in overview.brokers {
+        let path = format!("/admin/v2/brokers/{cluster}/{}/ownedNamespaces", percent_encode(&broker.id));
+        let owned =
+            if broker.bundles > LISTED_BUNDLES_MAX { None } else { Some(section(visit.get(&path).await)) };
+        brokers.push(WithBundles { broker, owned });
     }
-    Ok(Outcome::Page("brokers", overview))
+    Ok(Outcome::Page("brokers", json!({ "brokers": brokers })))
+}
+
+#[derive(serde::Serialize)]
+struct WithBundles {
+    #[serde(flatten)]
+    broker: BrokerOverview,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owned: Option<serde_json::Value>,
 }
 
 pub(super) async fn bookies(visit: &Visit<'_>) -> RestResult<Outcome> {

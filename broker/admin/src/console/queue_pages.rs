@@ -6,18 +6,15 @@ use super::visit::{Visit, section};
 use crate::paths;
 use crate::response::{RestError, RestResult};
 use axum::http::Method;
-use geminga_proto::admin::parse_argument;
+use geminga_api::inventory::{AmqpExchange, NewBinding, NewExchange, NewQueue, QueueRedriveRequest};
+use geminga_api::parse_argument;
 use serde_json::{Value, json};
 
 /// The field `arguments`, which has one `name=value` on each line.
-fn arguments(visit: &Visit<'_>) -> RestResult<Value> {
+fn arguments(visit: &Visit<'_>) -> RestResult<serde_json::Map<String, Value>> {
     let lines =
         visit.field("arguments").unwrap_or_default().lines().map(str::trim).filter(|line| !line.is_empty());
-    lines
-        .map(parse_argument)
-        .collect::<Result<serde_json::Map<_, _>, _>>()
-        .map(Value::from)
-        .map_err(RestError::invalid)
+    lines.map(parse_argument).collect::<Result<_, _>>().map_err(RestError::invalid)
 }
 
 /// `result` is that of the purge or redrive that the request has run.
@@ -25,14 +22,13 @@ pub(super) async fn queue(visit: &Visit<'_>, result: Option<Value>) -> RestResul
     let queue = QUEUES.find(visit).await?;
     let name = visit.required("name")?;
     let explain = section(visit.get(&QUEUES.item(visit, "/explain", name)?).await);
-    let exchanges = visit.get(&visit.in_namespace("/amqpExchanges?limit=1000")?).await?;
+    let exchanges: Vec<AmqpExchange> = visit.read(&visit.in_namespace("/amqpExchanges?limit=1000")?).await?;
     let mut sources = Vec::new();
     let mut bindings = Vec::new();
-    for exchange in exchanges.as_array().into_iter().flatten() {
-        sources.push(&exchange["name"]);
-        let all = exchange["bindings"].as_array().into_iter().flatten();
-        let own = all.filter(|it| it["destination"] == name && it["toExchange"] == false);
-        bindings.extend(own.map(|it| (&exchange["name"], it)));
+    for exchange in &exchanges {
+        sources.push(&exchange.name);
+        let own = exchange.bindings.iter().filter(|it| it.destination == name && !it.to_exchange);
+        bindings.extend(own.map(|it| (&exchange.name, it)));
     }
     // Peeking hides messages from consumers for a moment, so it happens only on request.
     let messages = match visit.field("peek") {
@@ -56,13 +52,18 @@ pub(super) async fn exchange(visit: &Visit<'_>) -> RestResult<Outcome> {
 pub(super) async fn declare_queue(visit: &Visit<'_>) -> RestResult<Outcome> {
     let durable = visit.field("transient").is_none();
     let auto_delete = visit.field("autoDelete").is_some();
-    let body = json!({ "durable": durable, "autoDelete": auto_delete, "arguments": arguments(visit)? });
+    let body = json!(NewQueue { durable, auto_delete, arguments: arguments(visit)? });
     visit.call(Method::PUT, &QUEUES.item(visit, "", visit.required("name")?)?, Some(body)).await?;
     Ok(visit.done("queue", &["name"], "declared"))
 }
 
 pub(super) async fn declare_exchange(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let body = json!({ "type": visit.required("type")?, "arguments": arguments(visit)? });
+    let body = json!(NewExchange {
+        kind: visit.required("type")?.to_owned(),
+        durable: true,
+        auto_delete: false,
+        arguments: arguments(visit)?
+    });
     visit.call(Method::PUT, &EXCHANGES.item(visit, "", visit.required("name")?)?, Some(body)).await?;
     Ok(visit.done("exchange", &["name"], "declared"))
 }
@@ -73,10 +74,12 @@ fn origin(visit: &Visit<'_>) -> &'static str {
 }
 
 pub(super) async fn bind(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let body = json!({
-        "source": visit.required("source")?, "destination": visit.required("destination")?,
-        "toExchange": visit.field("toExchange").is_some(), "routingKey": visit.field("key").unwrap_or_default(),
-        "arguments": arguments(visit)?,
+    let body = json!(NewBinding {
+        source: visit.required("source")?.to_owned(),
+        destination: visit.required("destination")?.to_owned(),
+        to_exchange: visit.field("toExchange").is_some(),
+        routing_key: visit.field("key").unwrap_or_default().to_owned(),
+        arguments: arguments(visit)?
     });
     visit.call(Method::POST, &visit.in_namespace("/amqpBindings")?, Some(body)).await?;
     Ok(visit.done(origin(visit), &["name"], "bound"))
@@ -94,7 +97,14 @@ pub(super) async fn purge_or_redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
         Some("purge") => ("/purge", None),
         run => {
             let limit = visit.number::<u64>("limit")?;
-            ("/redrive", Some(json!({ "to": visit.field("to"), "limit": limit, "dryRun": run.is_none() })))
+            (
+                "/redrive",
+                Some(json!(QueueRedriveRequest {
+                    to: visit.field("to").map(str::to_owned),
+                    limit,
+                    dry_run: run.is_none()
+                })),
+            )
         }
     };
     let result =

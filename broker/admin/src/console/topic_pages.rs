@@ -4,9 +4,9 @@ use super::render::Outcome;
 use super::visit::{PAGE_ROWS, Visit, section};
 use crate::paths;
 use crate::response::RestResult;
+use geminga_api::REDRIVE_SUBSCRIPTION;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
-use geminga_proto::admin::REDRIVE_SUBSCRIPTION;
 use serde_json::{Value, json};
 
 /// The most namespaces that the list offers. Others can be typed.

@@ -123,6 +123,11 @@ impl Visit<'_> {
         self.call(Method::GET, target, None).await
     }
 
+    /// Like [`Self::get`], for a body that the code examines and does not only pass to a template.
+    pub(super) async fn read<T: serde::de::DeserializeOwned>(&self, target: &str) -> RestResult<T> {
+        crate::request::typed(self.get(target).await?)
+    }
+
     pub(super) async fn call(&self, method: Method, target: &str, body: Option<Value>) -> RestResult<Value> {
         self.call_on(None, &Call::new(method, target.to_owned(), body.as_ref())).await
     }

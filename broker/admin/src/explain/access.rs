@@ -3,11 +3,11 @@
 use super::facts::finding;
 use crate::human::count;
 use crate::state::Rest;
-use geminga_broker_catalog::SecretsStatus;
-use geminga_broker_catalog::acls::{ResourceType, WILDCARD};
+use geminga_api::Finding;
+use geminga_api::Severity::{Info, Warning};
+use geminga_api::acls::{ResourceType, WILDCARD};
+use geminga_api::users::SecretsStatus;
 use geminga_common::names::TenantName;
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{Info, Warning};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 

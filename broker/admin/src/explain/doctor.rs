@@ -5,16 +5,16 @@
 use super::facts::finding;
 use super::topic_checks::{self, Explain};
 use super::write_ahead_log;
-use crate::bookie_status::BookieStatus;
 use crate::human::{count, size};
 use crate::response::RestResult;
 use crate::state::Rest;
+use geminga_api::Severity::{self, Critical, Info, Warning};
+use geminga_api::bookies::BookieStatus;
+use geminga_api::{Diagnosis, Finding};
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_storage::repair::RepairStats;
 use geminga_common::metadata::StoreSize;
-use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
-use geminga_proto::admin::{Diagnosis, Finding};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 

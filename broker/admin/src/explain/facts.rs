@@ -4,13 +4,13 @@ use crate::api::ApiError;
 use crate::backend::{Backend, make_exact};
 use crate::concurrent::join_all;
 use crate::human;
+use geminga_api::{Finding, Severity};
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_topic::AdminRequest;
 use geminga_broker_topic::snapshot::{RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use geminga_broker_wal::Stats as WalStats;
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::{Finding, Severity};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -31,7 +31,7 @@ pub(super) struct Facts {
     /// The state of the broker's write-ahead log, if the topic has the storage class `object`.
     pub(super) wal: Option<WalStats>,
     /// The time of each subscription's oldest unacknowledged entry, if it could be read.
-    oldest_ms: BTreeMap<SubscriptionName, u64>,
+    oldest_ms: HashMap<SubscriptionName, u64>,
 }
 
 pub(super) fn finding(cause: &str, severity: Severity, text: String, command: Option<String>) -> Finding {
@@ -54,7 +54,7 @@ impl Facts {
             wal: backend.0.cluster().wal_stats().filter(|_| rules.storage_class == StorageClass::Object),
             rules,
             topic,
-            oldest_ms: BTreeMap::new(),
+            oldest_ms: HashMap::new(),
         };
         if let Some(subscription) = only.filter(|_| facts.selected(only).next().is_none()) {
             return Err(ApiError::SubscriptionNotFound {

@@ -3,10 +3,11 @@
 use super::facts::finding;
 use crate::backend::Backend;
 use crate::human::{count, shell_word};
-use geminga_broker_gateway::groups::{Detail, GroupPartition, GroupQuery, GroupStatus};
+use geminga_api::Finding;
+use geminga_api::Severity::{self, Info, Warning};
+use geminga_api::groups::{GroupPartition, GroupStatus};
+use geminga_broker_gateway::groups::{Detail, GroupQuery};
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{self, Info, Warning};
 use std::time::Duration;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,10 +2,10 @@
 
 use super::facts::finding;
 use crate::human::{count, duration, shell_word};
-use geminga_broker_catalog::inventory::{AmqpQueue, MqttSession};
+use geminga_api::Finding;
+use geminga_api::Severity::{self, Critical, Info, Warning};
+use geminga_api::inventory::{AmqpQueue, MqttSession};
 use geminga_common::names::NamespaceName;
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 
 pub(crate) fn queue(namespace: &NamespaceName, queue: &AmqpQueue, bindings: usize) -> Vec<Finding> {
     let command = |verb: &str| {

@@ -1,9 +1,9 @@
 //! Names the broken links between nodes, from the brokers' reports.
 
 use super::facts::finding;
+use geminga_api::Finding;
+use geminga_api::Severity::{Critical, Warning};
 use geminga_broker_cluster::reachability::{Node, Quorums, Report};
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{Critical, Warning};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -33,8 +33,8 @@ use crate::api::ApiError;
 use crate::backend::Backend;
 use crate::human;
 use facts::{Facts, finding};
+use geminga_api::{Diagnosis, Finding, Severity};
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::{Diagnosis, Finding, Severity};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 

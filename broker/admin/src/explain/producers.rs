@@ -3,11 +3,11 @@
 use super::facts::{Facts, STALL_TIME, finding};
 use super::write_ahead_log;
 use crate::human::{count, duration, size};
+use geminga_api::Finding;
+use geminga_api::Severity::{self, Critical, Info, Warning};
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_rules::policies::Exceeded;
 use geminga_broker_rules::quota::RateScope;
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 
 /// A failed ledger creation is reported for this long.
 const FAILURE_SHOWN_MS: u64 = 60_000;

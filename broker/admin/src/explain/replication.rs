@@ -2,13 +2,13 @@
 
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, messages, shell_word, size};
+use geminga_api::Finding;
+use geminga_api::Severity::{self, Critical, Info, Warning};
 use geminga_broker_catalog::clusters::target_cluster;
 use geminga_broker_dispatch::WaitReason;
 use geminga_broker_rules::quota::RateScope;
 use geminga_broker_rules::replication::{Stall, StallCause};
 use geminga_broker_topic::snapshot::SubscriptionSnapshot;
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 
 /// A connected replicator is behind if its oldest entry has this age.
 const BEHIND_MS: u64 = 10_000;

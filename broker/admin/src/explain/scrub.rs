@@ -2,9 +2,9 @@
 
 use super::facts::finding;
 use crate::human::{count, duration};
+use geminga_api::Finding;
+use geminga_api::Severity::{Critical, Info, Warning};
 use geminga_bookie_client::registry::settings::ScrubReport;
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{Critical, Info, Warning};
 use std::collections::BTreeMap;
 
 /// The age of the oldest pass, and the bookies that need attention. Without `is_replicated`, nothing repairs corruption.

@@ -2,12 +2,12 @@
 
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, shell_word, size};
+use geminga_api::Finding;
+use geminga_api::Severity::{Info, Warning};
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_catalog::reserved::PROTOCOL_SUBSCRIPTIONS;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_common::ids::Position;
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{Info, Warning};
 
 pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
     let topic = &facts.topic;

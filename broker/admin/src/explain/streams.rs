@@ -3,11 +3,11 @@
 use super::facts::finding;
 use crate::human::count;
 use crate::state::Rest;
+use geminga_api::Finding;
+use geminga_api::Severity::Warning;
 use geminga_broker_amqp as amqp;
 use geminga_broker_catalog::TopicRecord;
 use geminga_broker_catalog::kafka_configs::RETENTION_TIME;
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::Warning;
 use std::collections::BTreeSet;
 
 /// The most streams of a namespace that are named.

@@ -2,13 +2,13 @@
 
 use super::facts::{Facts, finding};
 use crate::human::{count, duration, messages, number, shell_word, size};
+use geminga_api::Finding;
+use geminga_api::Severity::{self, Critical, Info, Warning};
 use geminga_broker_catalog::reserved::{HOLD_SUBSCRIPTION, LEASE_CONSUMER, ROCKETMQ_SUBSCRIPTION};
 use geminga_broker_dispatch::{ConsumerStats, SubscriptionType, WaitReason};
 use geminga_broker_rules::filter::{FILTER_PROPERTY, jms_selector};
 use geminga_broker_rules::quota::RateScope;
 use geminga_broker_topic::snapshot::SubscriptionSnapshot;
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{self, Critical, Info, Warning};
 
 /// A subscription that has acknowledged within this time is making progress.
 const PROGRESS_MS: u64 = 10_000;

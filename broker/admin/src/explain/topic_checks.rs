@@ -6,12 +6,12 @@ use crate::api::{ApiError, ApiFuture};
 use crate::concurrent::join_all;
 use crate::human::{count, messages, shell_word};
 use crate::state::Rest;
+use geminga_api::Severity::{Info, Warning};
+use geminga_api::{Diagnosis, Finding};
 use geminga_broker_catalog::reserved::{HOLD_SUBSCRIPTION, ROCKETMQ_SUBSCRIPTION};
 use geminga_broker_rules::MessageEstimate;
 use geminga_broker_topic::snapshot::Snapshot;
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::Severity::{Info, Warning};
-use geminga_proto::admin::{Diagnosis, Finding};
 use std::cmp::Reverse;
 use tokio::time::{Instant, timeout_at};
 

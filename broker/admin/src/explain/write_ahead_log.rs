@@ -2,9 +2,9 @@
 
 use super::facts::finding;
 use crate::human::size;
+use geminga_api::Finding;
+use geminga_api::Severity::{Critical, Info, Warning};
 use geminga_broker_wal::{Slowness, Stats as WalStats};
-use geminga_proto::admin::Finding;
-use geminga_proto::admin::Severity::{Critical, Info, Warning};
 use std::time::Duration;
 
 /// A log has stalled if it has acknowledged nothing for this long, unless its store is merely slow.

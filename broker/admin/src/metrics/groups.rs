@@ -1,6 +1,6 @@
 //! Metrics of the consumer groups that this broker coordinates.
 
-use geminga_broker_gateway::groups::GroupStatus;
+use geminga_api::groups::GroupStatus;
 use geminga_broker_rules::MetricsLevel;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::NamespaceName;

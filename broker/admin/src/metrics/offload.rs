@@ -157,10 +157,11 @@ const TENANT: &[Metric<Usage>] = &[
 
 /// Adds the metrics of one topic.
 pub(super) fn add_topics(page: &mut Page, labels: &Labels, topics: &[&TopicStats]) {
-    let is_active = add_activity(page, labels, topics.iter().filter_map(|topic| topic.offload.as_ref()));
-    let offloading = topics.iter().filter(|topic| topic.offload.is_some());
+    let is_active =
+        add_activity(page, labels, topics.iter().filter_map(|topic| topic.metrics.offload.as_ref()));
+    let offloading = topics.iter().filter(|topic| topic.metrics.offload.is_some());
     let waiting: f64 =
-        offloading.map(|topic| topic.offload_releases_waiting as f64).fold(0.0, |sum, n| sum + n);
+        offloading.map(|topic| topic.metrics.offload_releases_waiting as f64).fold(0.0, |sum, n| sum + n);
     if is_active || waiting > 0.0 {
         page.gauge(
             "geminga_offload_releases_waiting",

@@ -1,6 +1,7 @@
 //! Metrics of geo-replication, for each remote cluster.
 
-use crate::stats::{ReplicatorStats, TopicStats};
+use crate::stats::TopicStats;
+use geminga_api::stats::ReplicatorStats;
 use geminga_common::metrics::{Labels, Metric, Page};
 use std::collections::BTreeMap;
 

@@ -63,7 +63,7 @@ fn write_rate(rates: &StorageRates) -> f64 {
 }
 
 fn active<'a>(topics: &[&'a TopicStats]) -> Vec<&'a StorageRates> {
-    topics.iter().filter_map(|topic| topic.storage_rates.as_deref()).collect()
+    topics.iter().filter_map(|topic| topic.metrics.storage_rates.as_deref()).collect()
 }
 
 /// Adds the sums over topics, unless none of them has used its storage since it was loaded.
@@ -89,7 +89,8 @@ mod tests {
         rates.write_latency[9] = 1.0;
         rates.entry_size[8] = 3.0;
         let idle = TopicStats::unused();
-        let busy = TopicStats { storage_rates: Some(Box::new(rates)), ..idle.clone() };
+        let mut busy = idle.clone();
+        busy.metrics.storage_rates = Some(Box::new(rates));
         let page = |topics: &[&TopicStats]| {
             let mut page = Page::default();
             add_topics(&mut page, &Labels::cluster("c"), topics);

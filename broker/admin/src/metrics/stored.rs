@@ -1,7 +1,8 @@
 //! Sizes and backlogs, which a topic has whether or not it is loaded.
 
 use crate::state::Rest;
-use crate::stats::{SubscriptionStats, TopicStats};
+use crate::stats::TopicStats;
+use geminga_api::stats::SubscriptionStats;
 use geminga_broker_rules::MetricsLevel;
 use geminga_broker_topic::unloaded_stats::{UnloadedTopic, UnloadedTopics};
 use geminga_common::metrics::{Labels, Metric, Page};

@@ -1,6 +1,6 @@
 //! Metrics of each tenant's usage.
 
-use geminga_broker_node::usage::TenantUsage;
+use geminga_api::quotas::TenantUsage;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::TenantName;
 use std::collections::BTreeMap;

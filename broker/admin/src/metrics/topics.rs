@@ -1,7 +1,8 @@
 //! Metrics of loaded topics and their subscriptions. Sizes and backlogs are in `stored`.
 
-use super::super::stats::{SubscriptionStats, TopicStats};
+use super::super::stats::TopicStats;
 use super::{offload, replication, storage};
+use geminga_api::stats::SubscriptionStats;
 use geminga_broker_rules::MetricsLevel;
 use geminga_common::metrics::{Labels, Metric, Page};
 use geminga_common::names::{NamespaceName, TopicName};

@@ -16,8 +16,9 @@ const COORDINATOR: &[Metric<CoordinatorStats>] = &[
 ];
 
 pub(super) fn add(page: &mut Page, labels: &Labels, topics: &[(TopicName, TopicStats)]) {
-    for (id, stats) in
-        topics.iter().filter_map(|(name, stats)| name.partition_index().zip(stats.coordinator.as_ref()))
+    for (id, stats) in topics
+        .iter()
+        .filter_map(|(name, stats)| name.partition_index().zip(stats.metrics.coordinator.as_ref()))
     {
         page.add_all(COORDINATOR, &labels.with("coordinator_id", id), stats);
     }

@@ -7,8 +7,9 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{GET, POST, Route};
 use crate::state::Rest;
+use geminga_api::acls::{Acl, ResourceType};
 use geminga_broker_auth::{NamespaceOperation, Permission, check_role_name};
-use geminga_broker_catalog::acls::{Acl, ResourceType};
+use geminga_broker_catalog::acls::check_pattern;
 use geminga_broker_catalog::{AclSelection, NamePattern, NamePatternError, NamespaceError, Policies};
 use geminga_common::names::NamespaceName;
 use geminga_common::tenant_pool::CpuBudget;
@@ -57,13 +58,13 @@ pub(super) async fn check_patterns(
     let is_light =
         |acl: &Acl| NamePattern::weigh(&acl.name, classes).is_ok_and(|weight| weight <= INLINE_WEIGHT_MAX);
     if is_permission && with_patterns.iter().all(is_light) {
-        return Ok(with_patterns.iter().try_for_each(|acl| acl.check_pattern(classes)));
+        return Ok(with_patterns.iter().try_for_each(|acl| check_pattern(acl, classes)));
     }
     let check = move || {
         let budget = CpuBudget::start();
         let mut patterns = BTreeSet::new();
         with_patterns.iter().filter(|acl| patterns.insert(&acl.name)).try_for_each(|acl| {
-            if budget.allows_more() { acl.check_pattern(classes) } else { Err(NamePatternError::TooMany) }
+            if budget.allows_more() { check_pattern(acl, classes) } else { Err(NamePatternError::TooMany) }
         })
     };
     let pool = rest.forwarder.core.tenant_pool();

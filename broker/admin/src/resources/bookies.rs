@@ -1,11 +1,11 @@
 //! Bookies, their drains, and the repair of their ledgers.
 
-use crate::bookie_status::{BookieStatus, DrainStatus};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
+use geminga_api::bookies::{BookieStatus, DrainStatus};
 use geminga_bookie_client::registry::View;
 use geminga_bookie_client::registry::record::{DiskSpace, NodeState};
 use geminga_bookie_client::repair::drain::DrainRecord;

@@ -11,10 +11,10 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
+use geminga_api::{BrowsedMessage, MessagePage};
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
 use geminga_common::error::Code;
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::{BrowsedMessage, MessagePage};
 use tokio::time::Instant;
 
 const FROM: Query = Query::new(

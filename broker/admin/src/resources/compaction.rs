@@ -7,12 +7,10 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestResult};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
+use geminga_api::{CompactionStatus, OperationState};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_topic::snapshot::CompactionStatus as Status;
 use geminga_common::names::TopicName;
-use geminga_proto::admin::OperationState;
-use schemars::JsonSchema;
-use serde::Serialize;
 
 pub(crate) fn routes() -> Vec<Route> {
     let path = topic_path("/compaction");
@@ -21,14 +19,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, &path, permission, status).doc("Get the status of the latest compaction"),
         Route::new(PUT, &path, permission, start).doc("Start a compaction"),
     ]
-}
-
-/// The state of the latest compaction since the topic was loaded.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct CompactionStatus {
-    last_error: String,
-    status: OperationState,
 }
 
 async fn status(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<CompactionStatus>> {

@@ -12,13 +12,11 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
+use geminga_api::connections::{Connection, ConnectionList};
 use geminga_broker_auth::{Permission, user_of_role};
 use geminga_common::error::Code;
 use geminga_common::names::TenantName;
 use geminga_common::open_connection::{ClientDetails, OpenConnection};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -51,53 +49,6 @@ pub(crate) fn routes() -> Vec<Route> {
         ]
     });
     routes.into_iter().flatten().collect()
-}
-
-/// A client's connection. Unknown texts are empty.
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct Connection {
-    /// Unique in the cluster.
-    id: String,
-    broker: String,
-    protocol: String,
-    /// The name that the client gave itself.
-    client: String,
-    /// The client library, or else the variant of the protocol.
-    software: String,
-    role: String,
-    address: String,
-    /// The namespaces in which it has worked.
-    namespaces: Vec<String>,
-    /// In milliseconds since 1970.
-    connected_at: u64,
-    bytes_in: u64,
-    bytes_out: u64,
-    /// Bytes per second from the client, during one second.
-    throughput_in: f64,
-    /// Bytes per second to the client.
-    throughput_out: f64,
-}
-
-/// The busiest of the matching connections.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct ConnectionList {
-    /// The number of matching connections.
-    total: u64,
-    by_protocol: BTreeMap<String, u64>,
-    connections: Vec<Connection>,
-    /// The brokers whose connections are missing, each with the reason.
-    unreachable_brokers: BTreeMap<String, String>,
-}
-
-impl ConnectionList {
-    fn keep_busiest(&mut self, limit: usize) {
-        let traffic = |it: &Connection| it.throughput_in + it.throughput_out;
-        self.connections
-            .sort_by(|a, b| traffic(b).total_cmp(&traffic(a)).then(a.connected_at.cmp(&b.connected_at)));
-        self.connections.truncate(limit);
-    }
 }
 
 /// The tenant in the path; `None` on the routes of the whole cluster.

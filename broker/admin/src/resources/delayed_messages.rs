@@ -8,10 +8,9 @@ use crate::request::{Request, number};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, Route};
 use crate::state::Rest;
+use geminga_api::{DelayedMessage, DelayedMessages};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::ids::{EntryId, LedgerId, Position};
-use schemars::JsonSchema;
-use serde::Serialize;
 
 const LIMIT: Query =
     Query::new("limit", QueryKind::Integer, "The most messages to list, 0 to 10000; default 100.");
@@ -27,25 +26,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(DELETE, at("/{ledger}/{entry}"), Permission::Topic(TopicOperation::Skip), cancel)
             .doc("Cancel a delayed message for this subscription (Geminga extension)"),
     ]
-}
-
-/// A subscription's delayed messages.
-#[derive(Serialize, JsonSchema)]
-struct DelayedMessages {
-    /// How many there are in all.
-    total: u64,
-    /// Those that are due first, in the order of delivery.
-    messages: Vec<DelayedMessage>,
-}
-
-/// A delayed message.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct DelayedMessage {
-    ledger_id: u64,
-    entry_id: u64,
-    /// The delivery time, in milliseconds since 1970.
-    deliver_at: u64,
 }
 
 async fn list(

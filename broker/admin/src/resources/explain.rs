@@ -13,9 +13,9 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
+use geminga_api::Diagnosis;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::Diagnosis;
 
 const SUBSCRIPTION: Query =
     Query::new("subscription", QueryKind::Text, "Explain only this subscription or consumer group.");

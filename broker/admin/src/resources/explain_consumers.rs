@@ -17,14 +17,14 @@ use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
+use geminga_api::inventory::{AmqpQueue, MqttSession};
+use geminga_api::{Diagnosis, Finding, Severity};
 use geminga_broker_amqp::Queues;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
-use geminga_broker_catalog::inventory::{AmqpQueue, MqttSession};
 use geminga_broker_catalog::reserved::AMQP_SUBSCRIPTION;
 use geminga_broker_gateway::groups::{Detail, GroupQuery};
 use geminga_common::error::Code;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
-use geminga_proto::admin::{Diagnosis, Finding, Severity};
 use std::collections::BTreeSet;
 
 /// The most topics of one group that are explained.

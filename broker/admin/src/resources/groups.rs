@@ -10,16 +10,12 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
+use geminga_api::groups::{GroupDetails, GroupStatus, GroupSummary, ResetRequest, ResetResult};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
-use geminga_broker_gateway::groups::{
-    Deletion, GroupQuery, GroupState, GroupStatus, OffsetChange, ResetPlan, ResetRefusal, ResetTarget,
-};
+use geminga_broker_gateway::groups::{Deletion, GroupQuery, ResetPlan, ResetRefusal};
 use geminga_broker_rules::TopicError;
 use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 
 /// A broker that combines the answers of partitions turns this off, and asks the coordinators once.
 pub(super) const WITH_GROUPS: Query =
@@ -49,56 +45,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, topic_path("/groups"), Permission::Topic(TopicOperation::GetStats), list_of_topic)
             .doc("List the Kafka consumer groups of a topic, with their lag in it (Geminga extension)"),
     ]
-}
-
-/// A consumer group in a list.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct GroupSummary {
-    name: String,
-    /// The rebalance protocol: `classic`, `consumer` or `share`.
-    group_type: String,
-    state: GroupState,
-    members: usize,
-    /// The local names of its topics.
-    topics: BTreeSet<String>,
-    /// The total lag. Null if there is no committed offset, or a partition did not answer in time.
-    lag: Option<u64>,
-}
-
-/// A consumer group with its members and partitions.
-#[derive(Serialize, JsonSchema)]
-struct GroupDetails {
-    #[serde(flatten)]
-    status: GroupStatus,
-    /// The total lag. Null if there is no committed offset, or a partition did not answer in time.
-    lag: Option<u64>,
-}
-
-/// A reset of a group's offsets.
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct ResetRequest {
-    to: ResetTarget,
-    /// The full name of a topic or partition. Default: all topics for which the group has an offset.
-    topic: Option<String>,
-    /// Count the effect, and change nothing. This also works while the group has members.
-    #[serde(default)]
-    dry_run: bool,
-}
-
-/// The effect of a reset.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct ResetResult {
-    dry_run: bool,
-    /// The members that must leave before the reset.
-    members: usize,
-    /// The stored messages that the group will never read.
-    skipped: u64,
-    /// The messages that it will read again.
-    repeated: u64,
-    partitions: Vec<OffsetChange>,
 }
 
 pub(super) fn unavailable(error: TopicError) -> ApiError {

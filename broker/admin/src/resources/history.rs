@@ -2,16 +2,15 @@
 
 use super::overview::broker_activity;
 use crate::every_broker::{self, LOCAL, TIMEOUT};
-use crate::history::{History, INTERVAL_MS, Sample};
+use crate::history::{History, INTERVAL_MS};
 use crate::request::Request;
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
+use geminga_api::history::{ClusterHistory, Sample};
 use geminga_broker_auth::Permission;
 use geminga_broker_gateway::session::Admin;
 use geminga_common::connections::ConnectionLimiter;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,16 +28,6 @@ pub(crate) fn routes() -> Vec<Route> {
             .query(&[LOCAL])
             .doc("Get the traffic, backlog and publish latency of the last hour (Geminga extension)"),
     ]
-}
-
-/// The last hour of the brokers that run now, each since its start.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct ClusterHistory {
-    /// One for every 10 seconds, oldest first.
-    samples: Vec<Sample>,
-    /// The brokers that are missing, each with the reason.
-    unreachable_brokers: BTreeMap<String, String>,
 }
 
 /// Never returns.

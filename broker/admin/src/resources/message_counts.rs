@@ -3,12 +3,12 @@
 use super::subscriptions::{Subscription, found};
 use super::topic_path;
 use super::topics::{or_unused, refuse_partitioned};
-use crate::api::MessageCount;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
+use geminga_api::MessageCount;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_topic::BacklogRange;
 use geminga_common::ids::{EntryId, LedgerId, Position};

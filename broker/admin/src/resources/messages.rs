@@ -10,11 +10,10 @@ use crate::request::{Request, number};
 use crate::response::{Json, Payload, RestError, RestResult, message_id};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
+use geminga_api::MessageId;
 use geminga_broker_auth::{Permission, TopicOperation};
-use geminga_common::ids::Position;
-use geminga_common::ids::{EntryId, LedgerId};
+use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::TopicName;
-use geminga_proto::admin::MessageId;
 
 const INITIAL_POSITION: Query = Query::new(
     "initialPosition",

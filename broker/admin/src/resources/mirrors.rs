@@ -7,8 +7,8 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
+use geminga_api::mirrors::{Mirror, MirrorStatus, Promotion};
 use geminga_broker_auth::Permission;
-use geminga_broker_catalog::mirrors::{Mirror, MirrorStatus, Promotion};
 use geminga_broker_gateway::mirrors::{MirrorControl, MirrorError};
 use std::sync::Arc;
 

@@ -10,12 +10,12 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult, message_id};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
+use geminga_api::{OffloadProgress, OperationState};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_topic::snapshot::OffloadStatus;
 use geminga_broker_topic::{AdminRequest, snapshot};
 use geminga_common::ids::EntryId;
 use geminga_common::names::TopicName;
-use geminga_proto::admin::{OffloadProgress, OperationState};
 
 pub(crate) fn routes() -> Vec<Route> {
     let path = topic_path("/offload");

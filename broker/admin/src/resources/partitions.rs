@@ -14,11 +14,11 @@ use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
+use geminga_api::{MessageId, PartitionedTopicMetadata};
 use geminga_broker_auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
 use geminga_broker_catalog::{self as catalog, NamespaceError, lenient_json};
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::{MessageId, PartitionedTopicMetadata};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 

@@ -7,9 +7,9 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
+use geminga_api::acls::{Acl, ResourceType, WILDCARD};
 use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation, check_role_name};
-use geminga_broker_catalog::acls::{Acl, ResourceType, WILDCARD};
-use geminga_broker_catalog::{AclSelection, AuthAction, AuthPolicies, Policies};
+use geminga_broker_catalog::{AclSelection, AuthAction, AuthPolicies, Policies, granted_actions};
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,7 +76,7 @@ fn all_grants(rest: &Rest, namespace: &NamespaceName, policies: &Policies) -> Au
 
 /// Whether an ACL is shown as a grant on a resource.
 fn is_grant_on(acl: &Acl, resource: ResourceType, name: &str) -> bool {
-    acl.resource == resource && acl.name == name && !acl.actions().is_empty()
+    acl.resource == resource && acl.name == name && !granted_actions(acl).is_empty()
 }
 
 /// Removes the ACLs of a role that are shown as grants on a resource. Returns whether there were any.

@@ -10,13 +10,15 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
+use geminga_api::inventory::{
+    NewBinding, NewExchange, NewQueue, QueueRedrive, QueueRedriveRequest, QueuedMessage,
+};
 use geminga_broker_amqp::{Backlog, Exchanges, Management, ManagementError, Queues};
 use geminga_broker_auth::Permission::TenantAdmin;
-use geminga_broker_catalog::inventory::{QueueRedrive, QueuedMessage};
 use geminga_common::error::Code;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::{Value, json};
 
 const PEEK_MAX: usize = 100;
 /// The messages that stay are held until the end of a redrive.
@@ -59,64 +61,6 @@ pub(crate) fn routes() -> Vec<Route> {
             .doc("Remove an AMQP binding (Geminga extension)"),
     ];
     named.into_iter().map(|route| route.query(&[NAME])).chain(of_bindings).collect()
-}
-
-fn yes() -> bool {
-    true
-}
-
-/// The declaration of a queue. That of an existing queue must be the same.
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct NewQueue {
-    #[serde(default = "yes")]
-    durable: bool,
-    #[serde(default)]
-    auto_delete: bool,
-    /// For example `x-message-ttl` or `x-dead-letter-exchange`.
-    #[serde(default)]
-    arguments: Map<String, Value>,
-}
-
-/// The declaration of an exchange. That of an existing exchange must be the same.
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct NewExchange {
-    /// For example `direct`, `fanout`, `topic` or `headers`.
-    #[serde(rename = "type")]
-    kind: String,
-    #[serde(default = "yes")]
-    durable: bool,
-    #[serde(default)]
-    auto_delete: bool,
-    #[serde(default)]
-    arguments: Map<String, Value>,
-}
-
-/// A binding of a queue or an exchange to the exchange `source`.
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct NewBinding {
-    source: String,
-    destination: String,
-    #[serde(default)]
-    to_exchange: bool,
-    #[serde(default)]
-    routing_key: String,
-    #[serde(default)]
-    arguments: Map<String, Value>,
-}
-
-/// A redrive of the messages that are ready now. It ends after about 10 seconds.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-struct QueueRedriveRequest {
-    /// The queue that gets all messages. Default: for each, the queue that has dead-lettered it.
-    to: Option<String>,
-    /// The most messages to examine. One request examines at most 100000.
-    limit: Option<u64>,
-    /// Count the messages for each destination, and change nothing.
-    dry_run: bool,
 }
 
 /// The result of a purge.

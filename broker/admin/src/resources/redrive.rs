@@ -14,12 +14,12 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{POST, Route};
 use crate::state::Rest;
+use geminga_api::{RedriveRequest, RedriveResult};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
 use geminga_common::names::TopicName;
 use geminga_common::tasks::OnFailure;
-use geminga_proto::admin::{RedriveRequest, RedriveResult};
 use tokio::sync::oneshot;
 
 pub(crate) fn routes() -> Vec<Route> {

@@ -1,6 +1,6 @@
 //! Schemas of topics.
 
-use super::{Properties, namespace_path};
+use super::namespace_path;
 use crate::extract::KnownNamespace;
 use crate::query::Query;
 use crate::record_schemas::Stored;
@@ -10,6 +10,9 @@ use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
 use bytes::Bytes;
+use geminga_api::schemas::{
+    CompatibilityResult, SchemaInfo, SchemaList, SchemaUpload, UploadedSchema, VersionNumber,
+};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::{Deleted, SchemaCompatibility};
 use geminga_broker_rules::policies::schema_compatibility;
@@ -21,7 +24,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 
 const FORCE: Query = Query::flag("force", "Also restart the version numbers at 0.");
 
@@ -64,60 +66,6 @@ pub(crate) fn namespace_routes() -> Vec<Route> {
     ]
 }
 
-/// A schema in a request.
-#[derive(Deserialize, JsonSchema)]
-#[serde(expecting = "struct Posted")] // part of the error body
-struct SchemaUpload {
-    /// For example `AVRO`, `JSON` or `STRING`.
-    #[serde(rename = "type")]
-    kind: String,
-    #[serde(default)]
-    schema: Option<String>,
-    #[serde(default)]
-    properties: Option<BTreeMap<String, String>>,
-}
-
-/// One version of a schema.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct SchemaInfo {
-    data: String,
-    properties: Properties,
-    /// Milliseconds since 1970.
-    timestamp: u64,
-    #[serde(rename = "type")]
-    kind: Option<&'static str>,
-    version: u64,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct SchemaList {
-    get_schema_responses: Vec<SchemaInfo>,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct VersionNumber {
-    version: i64,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct UploadedSchema {
-    version: VersionNumber,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct CompatibilityResult {
-    compatibility: bool,
-    schema_compatibility_strategy: Stored<SchemaCompatibility>,
-    /// Why the schema is incompatible. Pulsar does not have this field.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<String>,
-}
-
 /// The latest version and all versions.
 #[derive(Serialize, JsonSchema)]
 struct SchemaMetadata {
@@ -134,10 +82,8 @@ struct VersionLocation {
     version: u64,
 }
 
-impl From<SchemaVersion> for VersionNumber {
-    fn from(version: SchemaVersion) -> Self {
-        Self { version: version.0 as i64 }
-    }
+fn version_number(version: SchemaVersion) -> VersionNumber {
+    VersionNumber { version: version.0 as i64 }
 }
 
 async fn topics(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<String>>> {
@@ -178,12 +124,12 @@ async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Jso
         rest.schemas.purge(topic).await?;
         return Ok(Json(VersionNumber { version: -1 }));
     }
-    Ok(Json(rest.schemas.delete(topic).await?.into()))
+    Ok(Json(version_number(rest.schemas.delete(topic).await?)))
 }
 
 async fn version_of(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<VersionNumber>> {
     let found = rest.schemas.version_of(topic, &posted_schema(rest, req)?).await?;
-    Ok(Json(found.map_or(VersionNumber { version: -1 }, Into::into)))
+    Ok(Json(found.map_or(VersionNumber { version: -1 }, version_number)))
 }
 
 async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<UploadedSchema>> {
@@ -196,7 +142,7 @@ async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Jso
     let version = rest.schemas.get_or_create(topic, &schema, strategy, true).await?;
     rest.schema_history(topic).join(Some(&schema)).await?;
 
-    Ok(Json(UploadedSchema { version: version.into() }))
+    Ok(Json(UploadedSchema { version: version_number(version) }))
 }
 
 /// Checks whether the posted schema is compatible with the topic's. An incompatible schema is reported in the
@@ -205,7 +151,7 @@ async fn compatibility(
     rest: &Rest,
     req: &Request,
     topic: &TopicName,
-) -> RestResult<Json<CompatibilityResult, 202>> {
+) -> RestResult<Json<CompatibilityResult<Stored<SchemaCompatibility>>, 202>> {
     let schema = posted_schema(rest, req)?;
     let strategy = schema_compatibility(&rest.namespaces, topic);
     rest.schema_history(topic).join(Some(&schema)).await?;
@@ -283,7 +229,7 @@ fn info(stored: &StoredSchema) -> SchemaInfo {
         data: text.unwrap_or_else(|| String::from_utf8_lossy(&schema.data).into_owned()),
         properties: schema.properties.clone(),
         timestamp: schema.timestamp_ms,
-        kind: schema.schema_type.name(),
+        kind: schema.schema_type.name().map(str::to_owned),
         version: stored.version.0,
     }
 }

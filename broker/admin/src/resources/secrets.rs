@@ -5,8 +5,9 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{GET, POST, Route};
 use crate::state::Rest;
+use geminga_api::users::SecretsStatus;
 use geminga_broker_auth::Permission::SuperUser;
-use geminga_broker_catalog::{NamespaceError, SecretsStatus};
+use geminga_broker_catalog::NamespaceError;
 use geminga_common::metadata::cluster_level::Level;
 
 const KEYS: &str = "/admin/v2/secrets/keys";

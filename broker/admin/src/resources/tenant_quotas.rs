@@ -6,9 +6,9 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
+use geminga_api::quotas::{FullUsage, TenantQuota};
 use geminga_broker_auth::Permission;
-use geminga_broker_catalog::{NamespaceError, TenantQuota};
-use geminga_broker_node::usage::FullUsage;
+use geminga_broker_catalog::NamespaceError;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TenantName;
 use serde::Serialize;
@@ -73,8 +73,10 @@ async fn remove(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> 
 async fn usage(rest: &Rest, _: &Request, KnownTenant(tenant): &KnownTenant) -> RestResult<Json<FullUsage>> {
     Ok(Json(FullUsage {
         usage: rest.backend.tenant_usage(tenant).await?,
-        namespaces: rest.namespaces.namespaces_of(tenant).len() as u64,
-        metadata_bytes: rest.namespaces.metadata_quota().used(tenant).await.map_err(NamespaceError::from)?,
+        namespaces: Some(rest.namespaces.namespaces_of(tenant).len() as u64),
+        metadata_bytes: Some(
+            rest.namespaces.metadata_quota().used(tenant).await.map_err(NamespaceError::from)?,
+        ),
         limits: rest.namespaces.quotas().metadata_limits(tenant),
     }))
 }

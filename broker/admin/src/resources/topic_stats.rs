@@ -13,10 +13,11 @@ use crate::request::Request;
 use crate::response::{Json, RestError, RestResult, SortedJson};
 use crate::route::{GET, Route};
 use crate::state::Rest;
-use crate::stats::{InternalStats, TopicStats};
+use crate::stats::{TopicMetrics, TopicStats};
+use geminga_api::stats::PartitionedStats;
+use geminga_api::{InternalStats, PartitionedTopicMetadata};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::names::TopicName;
-use geminga_proto::admin::PartitionedTopicMetadata;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -52,16 +53,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, at("/partitioned-internalStats"), permission, partitioned_internal_stats)
             .doc("Get the ledgers and cursors of each partition"),
     ]
-}
-
-/// The sum of the stats of all partitions.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct PartitionedStats {
-    #[serde(flatten)]
-    total: TopicStats,
-    metadata: Option<PartitionedTopicMetadata>,
-    partitions: JsonMap<TopicStats>,
 }
 
 /// The ledgers and cursors of each partition.
@@ -169,7 +160,7 @@ async fn partitioned_stats(
     rest: &Rest,
     req: &Request,
     topic: &TopicName,
-) -> RestResult<SortedJson<PartitionedStats>> {
+) -> RestResult<SortedJson<PartitionedStats<TopicMetrics>>> {
     let answers = each(partitions(topic, 0..count_of(rest, topic)?), |partition| async move {
         let answer = FanOut::new(rest).topic_stats(&partition, options(req)).await;
         Ok((or_unused(rest, &partition, answer, TopicStats::unused)?, partition))
@@ -178,7 +169,7 @@ async fn partitioned_stats(
     // Partitions are created on first use, so they can be younger than the topic.
     total.topic_creation_time_stamp =
         rest.namespaces.partitioned(topic).and_then(|it| it.created_ms).unwrap_or(0);
-    let mut partitions = JsonMap::default();
+    let mut partitions = std::collections::BTreeMap::new();
     let answers = answers.await?;
     let groups = group_load(rest, req, topic).await;
     for (mut stats, partition) in answers {

@@ -10,10 +10,10 @@ use crate::response::{EmptyOk, Json, NoContent, RestError, RestResult, names};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use futures::future::BoxFuture;
+use geminga_api::MessageId;
 use geminga_broker_auth::{NamespaceOperation, Permission, TopicOperation};
 use geminga_broker_catalog::{DomainMode, NamespaceError, TopicRecord};
 use geminga_common::names::{BundleRange, Domain, NamespaceName, TopicName, topic_hash};
-use geminga_proto::admin::MessageId;
 use std::ops::Range;
 
 pub(super) const FORCE: Query = Query::flag("force", "Disconnect clients instead of failing.");

@@ -6,13 +6,14 @@ use crate::request::{Request, typed};
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
+use geminga_api::acls::Acl;
+use geminga_api::users::{
+    NewPassword, NewSecret, Revocation, RevokedToken, ScramMechanism, UserRights, UserSummary,
+};
 use geminga_broker_auth::{Credentials, Permission, check_user_name, revocation, scram, user_role};
-use geminga_broker_catalog::acls::Acl;
-use geminga_broker_catalog::{Account, NamespaceError, RevokedToken, ScramCredential, ScramMechanism, User};
+use geminga_broker_catalog::{Account, NamespaceError, ScramCredential, User};
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::{TenantName, percent_decode};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 const PASSWORD_BYTES_MAX: usize = 512;
@@ -54,58 +55,6 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// A user, without its secrets.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct UserSummary {
-    name: String,
-    /// Its role. Inside the tenant, grants and ACLs may use the name instead.
-    role: String,
-    /// Whether it administers the tenant.
-    is_administrator: bool,
-    /// The SCRAM mechanisms for which it has a password, with the rounds of each hash.
-    iterations: BTreeMap<ScramMechanism, u32>,
-    /// The ids of its access keys.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    access_keys: Vec<String>,
-}
-
-/// The rights that name a user or its role.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct UserRights {
-    /// Whether it administers the tenant. Deleting the user ends that.
-    is_administrator: bool,
-    /// Its grants and ACLs, by namespace. They outlive the user.
-    acls: BTreeMap<String, Vec<Acl>>,
-}
-
-/// The secret of an access key.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct NewSecret {
-    /// 1 to 512 bytes. It is stored encrypted if the broker has a `secrets_key_file`.
-    secret: String,
-}
-
-/// The password of a user, or its hash.
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct NewPassword {
-    /// 1 to 512 bytes, without control characters.
-    password: Option<String>,
-    /// The hash in a line of Mosquitto's password file. SCRAM cannot use it.
-    mosquitto_hash: Option<String>,
-}
-
-/// The token to revoke.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Revocation {
-    /// The JSON Web Token. Only a hash of it is stored.
-    token: String,
-}
-
 /// A user of an existing tenant. The user need not exist.
 struct UserName(TenantName, String);
 
@@ -124,7 +73,7 @@ async fn list(
 ) -> RestResult<Json<Vec<UserSummary>>> {
     let users = rest.namespaces.logins().users(tenant).await?.into_iter().map(|(name, user)| UserSummary {
         role: user_role(tenant, &name),
-        is_administrator: is_administrator(rest, tenant, &name),
+        is_administrator: Some(is_administrator(rest, tenant, &name)),
         access_keys: user.access_keys.keys().cloned().collect(),
         name,
         iterations: user.passwords().map(|(mechanism, it)| (mechanism, it.iterations)).collect(),

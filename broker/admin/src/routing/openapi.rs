@@ -3,7 +3,7 @@
 use crate::path_pattern::Segment;
 use crate::query::{Query, QueryKind};
 use crate::route::Route;
-use geminga_proto::admin::ErrorBody;
+use geminga_api::ErrorBody;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};

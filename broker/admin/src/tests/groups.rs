@@ -3,6 +3,7 @@
 use super::fixture::{Server, server_on};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
+use geminga_api::groups::{GroupPartition, GroupState, GroupStatus, OffsetChange, ResetTarget};
 use geminga_broker_gateway::groups::*;
 use geminga_broker_node::Node;
 use geminga_broker_node::testing::auth::secure_node;

@@ -6,7 +6,6 @@
 
 use super::Namespaces;
 use super::cas::ATTEMPTS;
-use crate::acls::Acl;
 use crate::codec::encode;
 use crate::error::NamespaceError;
 use crate::name_pattern::Classes;
@@ -16,6 +15,7 @@ use crate::record_cache::{RecordCache, WriteResult};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_api::acls::Acl;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, Op, TXN_OPS_MAX, Txn, TxnOutcome};
@@ -301,8 +301,8 @@ impl<'a> AclRecords<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acls::{Operation, PatternType, ResourceType};
     use crate::tests::{open, store};
+    use geminga_api::acls::{Operation, PatternType, ResourceType};
     use geminga_common::metadata::list_all;
     use geminga_common::tasks::TaskGroup;
 

@@ -4,23 +4,25 @@
 use super::acl_records::AclIndex;
 use super::backup_holds::Hold;
 use super::cluster_records::{ClusterRecords, RemoteClusters};
-use super::login_records::{RevokedToken, User};
+use super::login_records::User;
 use super::placement_records::{PlacementPolicies, PlacementRecords};
-use super::quota_records::{ResourceGroup, TenantQuota};
+use super::quota_records::ResourceGroup;
 use super::settings::{BrokerSettings, SettingRecords};
 use super::sweep::Deleted;
-use crate::acls::Acl;
 use crate::changes::{Feed, Scope};
 use crate::partitioned::PartitionedTopicMetadata;
 use crate::policies::{Policies, Tenant};
 use crate::record_cache::RecordCache;
 use crate::topic_policies::TopicRecord;
+use geminga_api::acls::Acl;
+use geminga_api::quotas::TenantQuota;
+use geminga_api::users::RevokedToken;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
 use geminga_common::names::{NamespaceName, TenantName};
 use geminga_common::tasks::TaskGroup;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
@@ -53,7 +55,7 @@ pub(crate) struct Caches {
     pub(crate) deleted: Arc<Feed<Deleted>>,
     pub(crate) deleted_tenants: Arc<Feed<TenantName>>,
     /// A token for the current incarnation of each namespace.
-    pub(crate) lifetimes: Arc<Mutex<BTreeMap<NamespaceName, CancellationToken>>>,
+    pub(crate) lifetimes: Arc<Mutex<HashMap<NamespaceName, CancellationToken>>>,
     changes: watch::Sender<u64>,
 }
 

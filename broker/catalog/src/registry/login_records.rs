@@ -12,9 +12,9 @@ use crate::record_cache::WriteResult;
 use crate::secrets::Secret;
 use crate::user_roles::user_role;
 use bytes::Bytes;
+use geminga_api::users::{RevokedToken, ScramMechanism};
 use geminga_common::metadata::{Compare, Op, TXN_OPS_MAX, Txn, TxnOutcome};
 use geminga_common::names::{TenantName, percent_decode};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,17 +23,6 @@ use std::sync::{Arc, OnceLock};
 /// The most users of a tenant. Every broker keeps all users in memory.
 const USERS_MAX: usize = 10_000;
 const REVOKED_TOKENS_MAX: usize = 100_000;
-
-/// The hash function of a SCRAM credential.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
-pub enum ScramMechanism {
-    /// RFC 7677.
-    #[serde(rename = "SCRAM-SHA-256")]
-    Sha256,
-    /// The same with SHA-512.
-    #[serde(rename = "SCRAM-SHA-512")]
-    Sha512,
-}
 
 /// A hashed password, as RFC 5802 defines it. The texts are base64.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,16 +119,6 @@ impl Tenant {
             self.admin_roles.retain(|it| *it != role && it != user);
         }
     }
-}
-
-/// A token that is refused although its signature is valid.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct RevokedToken {
-    /// Its claim `sub`.
-    pub subject: Option<String>,
-    /// When it expires, in milliseconds since 1970. The record is dropped afterwards.
-    pub expires_ms: Option<u64>,
 }
 
 /// Access to the users and revoked tokens of a [`Namespaces`]. Reads are served from memory.

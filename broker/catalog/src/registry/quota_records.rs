@@ -10,60 +10,14 @@ use crate::error::NamespaceError;
 use crate::lenient_json;
 use crate::policies::Policies;
 use crate::tenant_limit::TenantLimit;
+use geminga_api::quotas::{MetadataLimits, TenantQuota};
 use geminga_common::metadata::{Compare, Op, Txn, list_all, list_all_keys};
 use geminga_common::names::{NamespaceName, TenantName};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 
 const DEFAULT_NAMESPACES: u64 = 10_000;
 const DEFAULT_METADATA_BYTES: u64 = 256 << 20;
-
-/// The limits of a tenant. A limit that is absent and has no default is not enforced.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default, rename_all = "camelCase")]
-pub struct TenantQuota {
-    /// Messages published per second.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub publish_rate_in_msgs: Option<NonZeroU64>,
-    /// Bytes published per second.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub publish_rate_in_bytes: Option<NonZeroU64>,
-    /// Messages delivered per second.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dispatch_rate_in_msgs: Option<NonZeroU64>,
-    /// Bytes delivered per second.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dispatch_rate_in_bytes: Option<NonZeroU64>,
-    /// Bytes on bookies or in the object store, without replicas.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_storage_bytes: Option<NonZeroU64>,
-    /// Topics, with each partition counted as one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_topics: Option<NonZeroU64>,
-    /// Client connections with a producer or a consumer in the tenant.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_connections: Option<NonZeroU64>,
-    /// Namespaces. If it is absent, a tenant that was created at cluster level 8 may have 10000.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_namespaces: Option<NonZeroU64>,
-    /// Bytes of schemas, ACLs, users, policies and AMQP declarations. If it is absent, a tenant that was created at cluster
-    /// level 8 may have 256 MiB.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_metadata_bytes: Option<NonZeroU64>,
-}
-
-/// The limits of a tenant's metadata that are in effect, whether they are set or defaults.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct MetadataLimits {
-    /// The most namespaces.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_namespaces: Option<u64>,
-    /// The most bytes of metadata.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_metadata_bytes: Option<u64>,
-}
 
 /// Rates that the namespaces of a group share. As in Pulsar, 0 or less means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -6,40 +6,22 @@ use crate::codec::{decode, encode};
 use crate::error::NamespaceError;
 use crate::secrets::{MissingKey, Secret, SecretKeys};
 use bytes::Bytes;
+use geminga_api::users::SecretsStatus;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::{Compare, MetaError, Op, Record, Txn, list_all};
 use geminga_common::names::percent_decode;
 use geminga_common::watched_files::Watched;
-use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// How the cluster's secrets are stored, as one broker sees them.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct SecretsStatus {
-    /// The ids of the broker's keys. The first one encrypts.
-    pub keys: Vec<String>,
-    /// The number of secrets that are not encrypted.
-    pub unencrypted: u64,
-    /// The number of those under the first key.
-    pub under_current_key: u64,
-    /// The number of those under another of its keys.
-    pub under_older_keys: u64,
-    /// The secrets whose key it lacks.
-    pub unreadable: Vec<String>,
-}
-
-impl SecretsStatus {
-    fn count<T>(&mut self, secret: &Secret<T>, name: impl FnOnce() -> String) {
-        let Secret::Encrypted(secret) = secret else { return self.unencrypted += 1 };
-        match self.keys.iter().position(|id| *id == secret.key) {
-            Some(0) => self.under_current_key += 1,
-            Some(_) => self.under_older_keys += 1,
-            None => self.unreadable.push(format!("{} (key {})", name(), secret.key)),
-        }
+fn count<T>(status: &mut SecretsStatus, secret: &Secret<T>, name: impl FnOnce() -> String) {
+    let Secret::Encrypted(secret) = secret else { return status.unencrypted += 1 };
+    match status.keys.iter().position(|id| *id == secret.key) {
+        Some(0) => status.under_current_key += 1,
+        Some(_) => status.under_older_keys += 1,
+        None => status.unreadable.push(format!("{} (key {})", name(), secret.key)),
     }
 }
 
@@ -133,13 +115,13 @@ impl SecretRecords<'_> {
         });
         for (name, user) in holders {
             for (id, secret) in &user.access_keys {
-                status.count(secret, || format!("the access key {id} of the user {name}"));
+                count(&mut status, secret, || format!("the access key {id} of the user {name}"));
             }
         }
         let prefix = self.0.keys().mirror(None);
         for stored in list_all(self.0.store(), &prefix).await? {
             let record: MirrorRecord = decode(&stored.value)?;
-            status.count(&record.settings, || format!("the mirror of {}", &stored.key[prefix.len()..]));
+            count(&mut status, &record.settings, || format!("the mirror of {}", &stored.key[prefix.len()..]));
         }
         Ok(status)
     }

@@ -9,10 +9,10 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::plural;
 use anyhow::Result;
+use geminga_api::MessageCount;
 use geminga_common::error::Code;
 use geminga_common::names::{SubscriptionName, TopicName};
 use reqwest::StatusCode;
-use serde::Deserialize;
 use serde_json::json;
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -28,14 +28,6 @@ pub struct Consent {
     pub(crate) yes: bool,
 }
 
-/// The answer of the `messageCount` routes.
-#[derive(Clone, Copy, Deserialize)]
-pub(crate) struct Count {
-    messages: u64,
-    pub(crate) entries: u64,
-    pub(crate) exact: bool,
-}
-
 /// The messages that a command drops.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Loss {
@@ -48,7 +40,7 @@ pub(crate) enum Loss {
 impl Loss {
     /// Sums counts. A failed count is an unknown loss, so that a damaged topic can still be deleted, unless the
     /// command itself would fail for the same reason.
-    pub(crate) fn of(counts: Result<Vec<Count>>) -> Result<Self> {
+    pub(crate) fn of(counts: Result<Vec<MessageCount>>) -> Result<Self> {
         match counts {
             Ok(counts) => {
                 let messages = counts.iter().map(|count| count.messages).sum();

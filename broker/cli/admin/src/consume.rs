@@ -16,9 +16,9 @@ use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
+use geminga_api::{BrowsedMessage, ValueEncoding};
 use geminga_common::error::Code;
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::{BrowsedMessage, ValueEncoding};
 use geminga_proto::pulsar::MessageIdData;
 use prost::Message as _;
 use serde::Deserialize;
@@ -166,17 +166,17 @@ impl Args {
             }
         };
         // The stats only choose a default. If they fail, the handshake creates the topic or reports the cause.
-        let stats = stats::read(client, &self.topic).await.unwrap_or_default();
-        let existing = &stats["subscriptions"][name.as_str()];
-        if self.from.is_some() && !existing.is_null() {
+        let stats = stats::read(client, &self.topic).await.map(|it| it.total).unwrap_or_default();
+        let existing = stats.subscriptions.get(name.as_str());
+        if self.from.is_some() && existing.is_some() {
             note(format_args!(
                 "Subscription {name} exists, so it continues where it is, regardless of --from."
             ));
         }
-        let is_new_at_start = existing.is_null() && position == "Earliest";
-        let needs_view =
-            (if is_new_at_start { &stats } else { existing })["extended"]["needsReadCompacted"] == true;
-        let kind = match self.kind.as_deref().or(existing["type"].as_str()) {
+        let is_new_at_start = existing.is_none() && position == "Earliest";
+        let extended = if is_new_at_start { stats.extended } else { existing.and_then(|it| it.extended) };
+        let needs_view = extended.is_some_and(|it| it.needs_read_compacted);
+        let kind = match self.kind.as_deref().or(existing.map(|it| &*it.subscription_type)) {
             Some("failover" | "Failover") => "Failover",
             Some("shared" | "Shared") => "Shared",
             Some("key-shared" | "Key_Shared") => "Key_Shared",

@@ -8,7 +8,6 @@ use crate::units::text;
 use anyhow::{Context as _, Result, ensure};
 use geminga_common::error::Code;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
@@ -49,13 +48,21 @@ pub enum Verb {
     },
 }
 
-const COLUMNS: &[Column] = &[
-    ("NAME", "name", text),
-    ("CURRENT", "current", text),
-    ("URL", "http", text),
-    ("USER", "credentials.user", text),
-    ("TOKEN FILE", "credentials.token_file", text),
-    ("CERTIFICATE", "credentials.tls_cert_file", text),
+#[derive(Serialize)]
+struct Row {
+    name: String,
+    current: bool,
+    http: String,
+    credentials: Credentials,
+}
+
+const COLUMNS: &[Column<Row>] = &[
+    ("NAME", |it| text(&it.name)),
+    ("CURRENT", |it| text(&it.current)),
+    ("URL", |it| text(&it.http)),
+    ("USER", |it| text(&it.credentials.user)),
+    ("TOKEN FILE", |it| text(&it.credentials.token_file)),
+    ("CERTIFICATE", |it| text(&it.credentials.tls_cert_file)),
 ];
 
 impl Verb {
@@ -63,11 +70,13 @@ impl Verb {
         let mut all = Contexts::load()?;
         let summary = match self {
             Self::List { output } => {
-                let row = |(name, it): (&String, &Context)| {
-                    let current = all.current.as_ref() == Some(name);
-                    json!({ "name": name, "current": current, "http": it.http, "credentials": it.credentials })
+                let row = |(name, Context { http, credentials })| Row {
+                    current: all.current.as_ref() == Some(&name),
+                    name,
+                    http,
+                    credentials,
                 };
-                return output.list(&all.contexts.iter().map(row).collect::<Value>(), COLUMNS);
+                return output.list(&all.contexts.into_iter().map(row).collect::<Vec<_>>(), COLUMNS);
             }
             Self::Add { name, http, mut credentials } => {
                 for path in credentials.paths() {

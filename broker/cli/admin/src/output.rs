@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::borrow::Cow;
+use std::borrow::{Borrow, Cow};
 use std::fmt::{Display, Write as _};
 use std::io::{self, Write as _};
 
@@ -18,9 +18,8 @@ pub enum Output {
     Json,
 }
 
-/// A column: its heading, the dotted path of its field (empty for the whole row), and its format. A missing
-/// field is shown as `-`.
-pub(crate) type Column = (&'static str, &'static str, fn(&Value) -> String);
+/// A heading, and the text of a row's cell.
+pub(crate) type Column<T> = (&'static str, fn(&T) -> String);
 
 impl Output {
     /// Prints `value` as JSON, or else the text that `render` has already escaped.
@@ -33,8 +32,13 @@ impl Output {
     }
 
     /// Prints an array.
-    pub(crate) fn list(self, rows: &Value, columns: &[Column]) -> Result<()> {
-        self.show(rows, || table(items(rows), columns))
+    pub(crate) fn list<T: Serialize>(self, rows: &[T], columns: &[Column<T>]) -> Result<()> {
+        self.show(&json!(rows), || table(rows, columns))
+    }
+
+    /// Prints a list with one column.
+    pub(crate) fn names(self, heading: &'static str, names: Vec<String>) -> Result<()> {
+        self.list(&names, &[(heading, String::clone)])
     }
 
     /// Reports a change that has no other result.
@@ -63,38 +67,27 @@ pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Turns a map of objects into an array, in which each object has its key as `name`. Other values become
-/// `value`.
-pub(crate) fn named_items(map: &Value) -> Vec<Value> {
-    let named = |(name, value): (&String, &Value)| {
-        let mut row = if value.is_object() { value.clone() } else { json!({ "value": value }) };
-        row["name"] = json!(name);
-        row
-    };
-    map.as_object().into_iter().flatten().map(named).collect()
-}
-
-fn cell(row: &Value, (_, path, format): &Column) -> String {
-    let value = path.split_terminator('.').fold(row, |value, field| &value[field]);
-    let text = if value.is_null() { String::new() } else { format(value) };
+fn cell<T>(row: &T, (_, format): &Column<T>) -> String {
+    let text = format(row);
     if text.is_empty() { "-".to_owned() } else { text }
 }
 
 /// One line per row, below the headings.
-pub(crate) fn table(rows: &[Value], columns: &[Column]) -> String {
+pub(crate) fn table<T>(rows: impl IntoIterator<Item: Borrow<T>>, columns: &[Column<T>]) -> String {
     let head = columns.iter().map(|column| column.0.to_owned()).collect();
-    let rows = rows.iter().map(|row| columns.iter().map(|column| cell(row, column)).collect());
+    let rows = rows.into_iter().map(|row| columns.iter().map(|column| cell(row.borrow(), column)).collect());
     grid(std::iter::once(head).chain(rows))
 }
 
 /// One line per field of a single object.
-pub(crate) fn details(object: &Value, fields: &[Column]) -> String {
+pub(crate) fn details<T>(object: &T, fields: &[Column<T>]) -> String {
     grid(fields.iter().map(|field| vec![format!("{}:", field.0), cell(object, field)]))
 }
 
 /// A table that follows other output, or nothing if it has no rows.
-pub(crate) fn section(rows: &[Value], columns: &[Column]) -> String {
-    if rows.is_empty() { String::new() } else { format!("\n\n{}", table(rows, columns)) }
+pub(crate) fn section<T>(rows: impl IntoIterator<Item: Borrow<T>>, columns: &[Column<T>]) -> String {
+    let mut rows = rows.into_iter().peekable();
+    if rows.peek().is_none() { String::new() } else { format!("\n\n{}", table(rows, columns)) }
 }
 
 /// Escapes the cells, and aligns them in columns without borders.
@@ -146,8 +139,8 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_an_unknown_value_is_not_zero() {
-        let rows = json!([{ "name": "日本", "stats": { "size": 0 } }, { "name": "a\nb" }]);
-        let shown = table(items(&rows), &[("NAME", "name", text), ("SIZE", "stats.size", size)]);
+        let columns: &[Column<(&str, Option<u64>)>] = &[("NAME", |it| text(it.0)), ("SIZE", |it| size(it.1))];
+        let shown = table([("日本", Some(0)), ("a\nb", None)], columns);
         assert_eq!(shown, "NAME  SIZE\n日本  0 B\na\\nb  -");
     }
 

@@ -6,8 +6,8 @@ use crate::resource::Resource;
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
+use geminga_api::PartitionedTopicMetadata;
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::admin::PartitionedTopicMetadata;
 use reqwest::StatusCode;
 
 const PARALLEL_REQUESTS: usize = 8;

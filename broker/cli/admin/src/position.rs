@@ -89,7 +89,7 @@ impl fmt::Display for Position {
         match self {
             Self::Earliest => f.write_str("earliest"),
             Self::Latest => f.write_str("latest"),
-            Self::Time(ms) => f.write_str(&crate::units::time(&(*ms).max(1).into())),
+            Self::Time(ms) => f.write_str(&crate::units::time((*ms).max(1))),
             Self::Id(id) => id.fmt(f),
         }
     }

@@ -13,11 +13,12 @@ use anyhow::{Result, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{SinkExt as _, StreamExt as _};
+use geminga_api::schemas::SchemaInfo;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
@@ -115,13 +116,13 @@ struct Answers {
 impl Args {
     pub(crate) async fn run(self, client: &Client) -> Result<()> {
         let (reader, file_bytes) = input::open(self.file.as_deref())?;
-        let schema: Option<Value> = match self.raw {
+        let schema: Option<SchemaInfo> = match self.raw {
             true => None,
             false => {
                 unless(StatusCode::NOT_FOUND, client.get(&Resource::schemas(&self.topic).at("schema")).await)?
             }
         };
-        let schema = schema.filter(|schema| !matches!(schema["type"].as_str(), Some("NONE" | "BYTES")));
+        let schema = schema.filter(|schema| !matches!(schema.kind.as_deref(), Some("NONE" | "BYTES")));
         if schema.is_some() && self.batch {
             return Err(coded(
                 Code::UNSUPPORTED,
@@ -133,7 +134,7 @@ impl Args {
         let input = self.read(reader)?;
         let mut run = Run { input, progress, file_bytes, sent: 0, durable: 0, failure: None };
         let outcome = match schema {
-            Some(schema) => run.over_http(client, &self.topic, &schema["version"]).await,
+            Some(schema) => run.over_http(client, &self.topic, schema.version).await,
             None => run.over_websocket(client, &self.topic, self.batch).await,
         };
         let Run { sent, durable, failure, progress, .. } = run;
@@ -263,7 +264,7 @@ impl Run {
         }
     }
 
-    async fn over_http(&mut self, client: &Client, topic: &TopicName, version: &Value) -> Result<()> {
+    async fn over_http(&mut self, client: &Client, topic: &TopicName, version: u64) -> Result<()> {
         let resource = Resource::topic_in("/topics", topic);
         while self.failure.is_none() {
             let chunk = self.input.recv().await;
@@ -288,7 +289,7 @@ impl Run {
         &mut self,
         client: &Client,
         resource: &Resource,
-        version: &Value,
+        version: u64,
         records: &[Record],
     ) -> Result<Result<(), String>> {
         let messages = records.iter().map(|it| Some(Outgoing::new(it, str::from_utf8(&it.value).ok()?)));

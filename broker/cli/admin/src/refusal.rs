@@ -1,8 +1,8 @@
 //! Converts error responses to errors with a `GM-` code.
 
 use crate::resource::Resource;
+use geminga_api::ErrorBody;
 use geminga_common::error::Code;
-use geminga_proto::admin::ErrorBody;
 use reqwest::StatusCode;
 use std::fmt::{self, Display};
 

@@ -5,7 +5,7 @@ use crate::output::{escape, escape_json, print};
 use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use geminga_proto::admin::ValueEncoding;
+use geminga_api::ValueEncoding;
 use serde::Serialize;
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Numbers, sizes, durations and times, as people write and read them.
 
-use crate::output::items;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The end of the year 9999, after which a time cannot be formatted.
@@ -45,14 +45,21 @@ pub(crate) fn plural(count: u64, noun: &str) -> String {
 }
 
 /// A cell with any value.
-pub(crate) fn text(value: &Value) -> String {
+pub(crate) fn text(value: impl Serialize) -> String {
+    json_text(&json!(value))
+}
+
+fn json_text(value: &Value) -> String {
     match value {
+        Value::Null => String::new(),
         Value::String(text) => text.clone(),
         Value::Bool(flag) => if *flag { "yes" } else { "no" }.to_owned(),
-        Value::Array(all) => all.iter().map(text).collect::<Vec<_>>().join(", "),
-        Value::Object(all) => {
-            all.iter().map(|(name, value)| format!("{name}={}", text(value))).collect::<Vec<_>>().join(", ")
-        }
+        Value::Array(all) => all.iter().map(json_text).collect::<Vec<_>>().join(", "),
+        Value::Object(all) => all
+            .iter()
+            .map(|(name, value)| format!("{name}={}", json_text(value)))
+            .collect::<Vec<_>>()
+            .join(", "),
         other => other.to_string(),
     }
 }
@@ -67,24 +74,14 @@ pub(crate) fn some_of(all: impl IntoIterator<Item = impl ToString>) -> String {
     }
 }
 
-/// A cell with the `backlogMessages` of an object. An older server reports only entries.
-pub(crate) fn backlog(value: &Value) -> String {
-    let counts = value.get("extended").unwrap_or(value);
-    match (counts.get("backlogMessages"), value.get("msgBacklog").or(value.get("backlog"))) {
-        (Some(messages), _) if counts["backlogIsEstimate"] == true => format!("~{messages}"),
-        (Some(messages), _) => messages.to_string(),
-        (None, entries) => entries.map(|entries| format!("{entries} entries")).unwrap_or_default(),
-    }
-}
-
-/// A cell with the length of an array.
-pub(crate) fn length(value: &Value) -> String {
-    items(value).len().to_string()
+/// A cell with the messages of a backlog.
+pub(crate) fn backlog(messages: u64, is_estimate: bool) -> String {
+    format!("{}{messages}", if is_estimate { "~" } else { "" })
 }
 
 /// A cell with a number of bytes. The API reports an unknown size as -1.
-pub(crate) fn size(value: &Value) -> String {
-    let Some(bytes) = value.as_f64().filter(|bytes| *bytes >= 0.0) else { return String::new() };
+pub(crate) fn size(bytes: impl Serialize) -> String {
+    let Some(bytes) = json!(bytes).as_f64().filter(|bytes| *bytes >= 0.0) else { return String::new() };
     let units =
         [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)].map(|(unit, bits)| (unit, 2_f64.powi(bits)));
     let unit = units.into_iter().find(|(_, factor)| bytes >= *factor);
@@ -92,21 +89,21 @@ pub(crate) fn size(value: &Value) -> String {
 }
 
 /// A cell with events per second.
-pub(crate) fn rate(value: &Value) -> String {
+pub(crate) fn rate(value: impl Into<Option<f64>>) -> String {
     let format =
         |rate: f64| if rate == 0.0 || rate >= 10.0 { format!("{rate:.0}/s") } else { format!("{rate:.1}/s") };
     // The sum of no rates is -0.
-    value.as_f64().map(f64::abs).map(format).unwrap_or_default()
+    value.into().map(f64::abs).map(format).unwrap_or_default()
 }
 
 /// A cell with bytes per second.
-pub(crate) fn throughput(value: &Value) -> String {
+pub(crate) fn throughput(value: f64) -> String {
     size(value) + "/s"
 }
 
 /// A cell with a time in milliseconds since 1970. The API reports "never" as 0.
-pub(crate) fn time(value: &Value) -> String {
-    match value.as_u64() {
+pub(crate) fn time(ms: impl Into<Option<u64>>) -> String {
+    match ms.into() {
         Some(ms @ 1..=TIME_MS_MAX) => {
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
         }
@@ -121,7 +118,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_rate_of_zero_has_no_sign() {
-        assert_eq!(rate(&Value::from(-0.0)), "0/s");
+        assert_eq!(rate(-0.0), "0/s");
     }
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
@@ -148,7 +145,7 @@ pub(crate) mod tests {
             prop_assert_eq!(parse_duration(&duration(original)), Ok(original));
             let text = text + "?";
             prop_assert!(parse_duration(&text).is_err() && parse_count(&text).is_err());
-            prop_assert_eq!(time(&any.into()).is_empty(), any == 0);
+            prop_assert_eq!(time(any).is_empty(), any == 0);
         }
     }
 }

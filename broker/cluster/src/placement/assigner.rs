@@ -16,7 +16,7 @@ use geminga_common::clock::{Clock, Mono};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::names::{Bundle, NamespaceName};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ struct Estimates {
     /// Recent choices by owner key: the broker, and when the choice was made.
     chosen: BTreeMap<String, (String, Mono)>,
     /// The processes that miss several bookies, and so may be unable to recover a ledger.
-    impaired: BTreeSet<u64>,
+    impaired: HashSet<u64>,
 }
 
 /// Chooses the broker for a bundle.

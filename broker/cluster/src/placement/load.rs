@@ -8,7 +8,7 @@ use geminga_common::clock::{Clock, Mono};
 use geminga_common::names::Bundle;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -188,7 +188,7 @@ impl BundleMeter {
 /// The load of this broker's bundles, and its CPU use.
 pub struct LoadMeter {
     clock: Arc<dyn Clock>,
-    bundles: Mutex<BTreeMap<Bundle, BundleMeter>>,
+    bundles: Mutex<HashMap<Bundle, BundleMeter>>,
     cpu: Mutex<Rates<1>>,
 }
 

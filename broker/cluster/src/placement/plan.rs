@@ -9,7 +9,7 @@ use super::load::{BrokerLoad, BundleLoad};
 use super::rules::Rules;
 use super::settings::BalancerConfig;
 use geminga_common::names::{Bundle, NamespaceName};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{HashMap, HashSet};
 
 /// The number of consecutive reports that must call for action.
 const REPORTS_BEFORE_ACTION: u32 = 4;
@@ -90,26 +90,26 @@ fn plan(cluster: &Cluster<'_>) -> Vec<Action> {
 struct Plan<'a> {
     cluster: &'a Cluster<'a>,
     scores: Vec<f64>,
-    eligible: BTreeMap<&'a NamespaceName, Vec<usize>>,
+    eligible: HashMap<&'a NamespaceName, Vec<usize>>,
     actions: Vec<Action>,
     /// The bundles that have an action, by the index of their owner.
-    taken: Vec<BTreeSet<&'a Bundle>>,
-    splits: BTreeMap<&'a NamespaceName, usize>,
+    taken: Vec<HashSet<&'a Bundle>>,
+    splits: HashMap<&'a NamespaceName, usize>,
 }
 
 impl<'a> Plan<'a> {
     fn new(cluster: &'a Cluster<'a>) -> Self {
         let brokers: Vec<_> =
             cluster.brokers.iter().map(|load| (load.name.as_str(), load.cpu_percent)).collect();
-        let mut eligible = BTreeMap::new();
+        let mut eligible = HashMap::new();
         for BundleLoad { bundle, .. } in cluster.brokers.iter().flat_map(|broker| &broker.bundles) {
             eligible
                 .entry(&bundle.namespace)
                 .or_insert_with(|| cluster.rules.eligible(&bundle.namespace, &brokers));
         }
         let scores = cluster.brokers.iter().map(|broker| broker.total().score()).collect();
-        let taken = vec![BTreeSet::new(); brokers.len()];
-        Self { cluster, scores, eligible, actions: Vec::new(), taken, splits: BTreeMap::new() }
+        let taken = vec![HashSet::new(); brokers.len()];
+        Self { cluster, scores, eligible, actions: Vec::new(), taken, splits: HashMap::new() }
     }
 
     /// The broker's bundles that may still get an action in this round.

@@ -10,7 +10,7 @@ mod reset;
 mod source;
 mod status;
 
-pub use reset::{OffsetChange, ResetPlan, ResetRefusal, ResetTarget};
+pub use reset::{ResetPlan, ResetRefusal};
 pub(crate) use source::Registry;
 pub use source::{GroupSource, LocalGroups};
-pub use status::{Deletion, Detail, GroupMember, GroupPartition, GroupQuery, GroupState, GroupStatus};
+pub use status::{Deletion, Detail, GroupQuery};

@@ -1,61 +1,8 @@
 //! Moving the offsets of a consumer group. These types travel between brokers and in the REST API.
 
+use geminga_api::groups::OffsetChange;
 use geminga_common::names::TopicName;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-/// Where a reset moves each offset. A result outside the partition becomes its start or its end.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub enum ResetTarget {
-    /// The first stored message.
-    Earliest,
-    /// The end, after all messages.
-    Latest,
-    /// The first message with at least this time, in milliseconds since 1970.
-    Time(u64),
-    /// This offset.
-    Offset(u64),
-    /// This many messages forwards, or backwards if negative. A partition without an offset stays as it is.
-    Shift(i64),
-}
-
-/// The effect of a reset on one partition.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct OffsetChange {
-    /// The full name of the partition, or of a non-partitioned topic.
-    #[schemars(with = "String")]
-    pub topic: TopicName,
-    /// The offset before the reset, if the group has one.
-    pub from: Option<u64>,
-    /// The offset after it.
-    pub to: u64,
-    /// The stored messages that the group will never read.
-    pub skipped: u64,
-    /// The messages that it will read again.
-    pub repeated: u64,
-    /// The lag after the reset.
-    pub lag: u64,
-}
-
-impl OffsetChange {
-    /// Moves an offset as close to `wanted` as a partition with the offsets `first..end` allows.
-    #[must_use]
-    pub fn new(topic: TopicName, from: Option<u64>, wanted: u64, first: u64, end: u64) -> Self {
-        let within = |offset: u64| offset.max(first).min(end);
-        let to = within(wanted);
-        let old = within(from.unwrap_or(wanted));
-        Self {
-            topic,
-            from,
-            to,
-            skipped: to.saturating_sub(old),
-            repeated: old.saturating_sub(to),
-            lag: end - to,
-        }
-    }
-}
 
 /// What a reset would do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,8 +1,9 @@
 //! The trait that a protocol with consumer groups implements, and the place where it registers.
 
-use super::reset::{OffsetChange, ResetPlan, ResetRefusal, ResetTarget};
-use super::status::{Deletion, GroupQuery, GroupStatus};
+use super::reset::{ResetPlan, ResetRefusal};
+use super::status::{Deletion, GroupQuery};
 use futures::future::BoxFuture;
+use geminga_api::groups::{GroupStatus, OffsetChange, ResetTarget};
 use geminga_broker_rules::TopicError;
 use geminga_common::clock::Mono;
 use geminga_common::names::{NamespaceName, TopicName};

@@ -140,7 +140,7 @@ impl Admin {
 
     /// The traffic on this broker of the tenants that were active in the last few seconds.
     #[must_use]
-    pub fn recent_activity(&self) -> Vec<(TenantName, geminga_broker_rules::quota::Activity)> {
+    pub fn recent_activity(&self) -> Vec<(TenantName, geminga_api::quotas::Activity)> {
         let quotas = &self.core.topics.context.quotas;
         quotas.storage.recent.list().into_iter().map(|it| (it.clone(), quotas.activity(&it))).collect()
     }

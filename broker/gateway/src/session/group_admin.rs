@@ -3,11 +3,9 @@
 //! A query loads shards and assigns their bundles, so none is made in a cluster that never offered groups.
 
 use crate::core::Core;
-use crate::groups::{
-    Deletion, Detail, GroupQuery, GroupSource, GroupStatus, LocalGroups, OffsetChange, ResetPlan,
-    ResetRefusal, ResetTarget,
-};
+use crate::groups::{Deletion, Detail, GroupQuery, GroupSource, LocalGroups, ResetPlan, ResetRefusal};
 use futures::StreamExt as _;
+use geminga_api::groups::{GroupStatus, OffsetChange, ResetTarget};
 use geminga_broker_rules::TopicError;
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;

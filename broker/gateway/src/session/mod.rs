@@ -29,11 +29,11 @@ pub use watched_login::{LoginEnded, WatchedLogin};
 use crate::core::Core;
 use crate::error::GatewayError;
 use futures::future::BoxFuture;
+use geminga_api::acls::{Acl, ResourceType};
 use geminga_broker_auth::{
     AuditedChange, AuthError, Credentials, NamespaceOperation, Permission, Principal, Resource,
     TopicOperation,
 };
-use geminga_broker_catalog::acls::{Acl, ResourceType};
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::{
     DomainMode, NamespaceAcls, NamespaceError, TopicListWatcher, WatchError, is_listed,

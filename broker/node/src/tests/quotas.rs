@@ -4,11 +4,9 @@ mod exchange;
 
 use crate::node::Node;
 use crate::testing::{TestCluster, TestNode, topic};
-use crate::usage::TenantUsage;
 use bytes::Bytes;
-use geminga_broker_catalog::{
-    DispatchRate, ResourceGroup, SubscribeRate, TenantLimit, TenantQuota, TopicRecord,
-};
+use geminga_api::quotas::{TenantQuota, TenantUsage};
+use geminga_broker_catalog::{DispatchRate, ResourceGroup, SubscribeRate, TenantLimit, TopicRecord};
 use geminga_broker_dispatch::SubscriptionType;
 use geminga_broker_gateway::session::{Consumer, Producer, SubscribeOptions};
 use geminga_broker_rules::quota::RateScope;

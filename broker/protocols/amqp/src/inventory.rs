@@ -6,7 +6,7 @@ use crate::queue::DeleteIf;
 use crate::topology::{Binding, Destination, QueueEntry, Request, Topology};
 use crate::vhost::{Vhost, Vhosts};
 use futures::future::{BoxFuture, join_all};
-use geminga_broker_catalog::inventory::{AmqpBinding, AmqpExchange, AmqpQueue};
+use geminga_api::inventory::{AmqpBinding, AmqpExchange, AmqpQueue};
 use geminga_broker_gateway::Core;
 use geminga_broker_gateway::inventory::{Page, Source};
 use geminga_broker_rules::TopicError;

@@ -1,7 +1,6 @@
 //! The counters of the AMQP protocol.
 
-use geminga_common::metrics::{Counter, Gauge};
-use geminga_common::metrics::{Labels, Page};
+use geminga_common::metrics::{Counter, Gauge, Labels, Page};
 
 #[derive(Default)]
 pub(crate) struct Metrics {

@@ -3,8 +3,8 @@
 use crate::connection;
 use crate::vhost::Vhosts;
 use futures::future::BoxFuture;
+use geminga_api::inventory::{AmqpExchange, AmqpQueue};
 use geminga_bookie_client::entry::Kind;
-use geminga_broker_catalog::inventory::{AmqpExchange, AmqpQueue};
 use geminga_broker_gateway::Core;
 use geminga_common::connections::ConnectionPermit;
 use geminga_common::names::NamespaceName;

@@ -1,8 +1,8 @@
 //! Kafka's codes of ACL operations, and the sets of them that responses report as authorized.
 
 use crate::context::Context;
+use geminga_api::acls::Operation::{self, *};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
-use geminga_broker_catalog::acls::Operation::{self, *};
 use geminga_common::names::TopicName;
 
 /// The operations, in the order of their codes.

@@ -1,7 +1,6 @@
 //! The counters of the Kafka ports.
 
-use geminga_common::metrics::{self, Labels, Page, Registration};
-use geminga_common::metrics::{Counter, Gauge};
+use geminga_common::metrics::{self, Counter, Gauge, Labels, Page, Registration};
 use kafka_protocol::messages::ApiKey;
 use std::sync::Arc;
 

@@ -4,12 +4,10 @@
 //! This broker ends the client's TLS and tells the target the client's address and certificate. The target then
 //! authenticates and authorizes the client like any other. After CONNECT, bytes are copied without being parsed.
 
-use bytes::BufMut as _;
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes};
 use geminga_broker_cluster::{Peer, authority};
 use geminga_broker_gateway::Core;
-use geminga_broker_rpc::Encoding;
-use geminga_broker_rpc::{Link, Rpc, Service};
+use geminga_broker_rpc::{Encoding, Link, Rpc, Service};
 use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use geminga_common::error::Code;
 use geminga_common::tls::{PeerCertificate, ReadHalf, Stream, WriteHalf};

@@ -1,7 +1,6 @@
 //! The counters of the RocketMQ protocol.
 
-use geminga_common::metrics::{self, Gauge};
-use geminga_common::metrics::{Labels, Page};
+use geminga_common::metrics::{self, Gauge, Labels, Page};
 
 /// An index into [`COUNTERS`].
 #[derive(Clone, Copy)]

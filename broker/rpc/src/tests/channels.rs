@@ -29,7 +29,9 @@ impl Opening for Echo {
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Question;
 
-impl crate::Call for Question { const KIND: Kind = Kind::Table; }
+impl crate::Call for Question {
+    const KIND: Kind = Kind::Table;
+}
 
 impl Client for Echo {
     type Router = Front;

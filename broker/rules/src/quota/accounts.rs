@@ -1,6 +1,5 @@
 //! This broker's limiters and counters for each tenant and resource group.
 
-use super::activity::Activity;
 use super::budget::{BudgetShares, PublishBudget};
 use super::connections::Connections;
 use super::limiter::{Amount, Direction, Rate, RateLimiter, SharedLimiter, Tokens};
@@ -11,8 +10,9 @@ use super::storage::StorageTable;
 use crate::client::Client;
 use crate::config::Config;
 use futures::future::BoxFuture;
+use geminga_api::quotas::{Activity, TenantQuota};
 use geminga_bookie_client::ledgers::StorageClass;
-use geminga_broker_catalog::{Namespaces, ResourceGroup, TenantLimit, TenantQuota};
+use geminga_broker_catalog::{Namespaces, ResourceGroup, TenantLimit};
 use geminga_common::clock::Clock;
 use geminga_common::names::{NamespaceName, TenantName};
 use parking_lot::Mutex;

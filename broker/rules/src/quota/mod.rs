@@ -28,7 +28,6 @@ mod recent;
 pub mod storage;
 
 pub use accounts::{Quotas, SharedQuotas};
-pub use activity::Activity;
 pub use budget::{BudgetShares, PublishPermit};
 pub use limiter::{Amount, Direction, Rate, RateLimiter, Unit, Wait};
 pub use limits::RateScope;

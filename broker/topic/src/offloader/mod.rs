@@ -35,7 +35,7 @@ use geminga_offload::offloader::{ChangeError, OffloadError, TopicRecord};
 use geminga_offload::state::{Change, ObjectRef};
 use release::{CheckEvent, Releases};
 use side_objects::{Copier, SideObjects};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{HashMap, HashSet};
 use tokio::sync::oneshot;
 use tokio_util::sync::DropGuard;
 use uploads::Uploads;
@@ -58,7 +58,7 @@ pub(crate) struct Offloader {
     /// if they have no object.
     reupload_through: Option<LedgerId>,
     /// Ledgers for which the offloader itself, not an upload, is changing the topic's metadata record.
-    changing: BTreeSet<LedgerId>,
+    changing: HashSet<LedgerId>,
     changes: HashMap<Token, (Vec<LedgerId>, Option<ChangeReply>)>,
     /// For progress reports: the ledger before which the latest manual offload ends, and how much there was
     /// to offload when it was requested.
@@ -77,7 +77,7 @@ impl Offloader {
             wake_ms: None,
             uploading: None,
             reupload_through: None,
-            changing: BTreeSet::new(),
+            changing: HashSet::new(),
             changes: HashMap::new(),
             requested: None,
             uploads: Uploads::default(),

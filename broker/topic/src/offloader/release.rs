@@ -13,7 +13,7 @@ use geminga_offload::Tier;
 use geminga_offload::release::{CommittedLedger, is_absent, reason};
 use geminga_offload::state::{ObjectMissing, ObjectPresent};
 use geminga_offload::verify::ObjectError;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::DropGuard;
@@ -39,7 +39,7 @@ pub(super) struct Releases {
     /// reason.
     waiting: BTreeMap<LedgerId, String>,
     /// For each ledger, the number of consecutive checks that did not find its object in the object store.
-    misses: BTreeMap<LedgerId, u32>,
+    misses: HashMap<LedgerId, u32>,
     last_logged: Option<String>,
 }
 

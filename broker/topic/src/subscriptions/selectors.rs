@@ -13,7 +13,7 @@ use geminga_broker_rules::format::{Message, Opaque};
 use geminga_broker_storage::cursor::state::bits_in_use;
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::error::Code;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{HashMap, HashSet};
 
 /// Whether the messages that the consumer rejects are acknowledged, as on a JMS topic.
 fn drops_rejected(spec: &ConsumerSpec) -> bool {
@@ -79,9 +79,9 @@ struct Group {
 #[derive(Default)]
 pub(crate) struct QueueSelectors {
     groups: Vec<Group>,
-    group_of: BTreeMap<ConsumerKey, usize>,
+    group_of: HashMap<ConsumerKey, usize>,
     /// The consumers that have set `jms.acknowledgeRejectedMessages`.
-    dropping: BTreeSet<ConsumerKey>,
+    dropping: HashSet<ConsumerKey>,
     /// For each entry of the current read, the share of each group.
     shares: Vec<Share>,
 }

@@ -45,7 +45,7 @@ pub(crate) struct Subscriptions {
     pub(crate) by_consumer: HashMap<ConsumerKey, SubscriptionName>,
     pub(crate) creating: HashMap<SubscriptionName, Creating>,
     /// Non-durable subscriptions whose consumers a seek has closed, and until when they are kept.
-    pub(super) awaiting_readers: BTreeMap<SubscriptionName, Mono>,
+    pub(super) awaiting_readers: HashMap<SubscriptionName, Mono>,
     /// The subscriptions' floors as stored in the cursor log. Trimming uses these, never the floors in
     /// memory.
     pub(crate) durable: DurableFloor,
@@ -84,7 +84,7 @@ impl Subscriptions {
             by_name: TrackedMap::default(),
             by_consumer: HashMap::new(),
             creating: HashMap::new(),
-            awaiting_readers: BTreeMap::new(),
+            awaiting_readers: HashMap::new(),
             durable: DurableFloor::default(),
             followers: BTreeMap::new(),
             followed_to: None,
@@ -234,7 +234,7 @@ impl Subscriptions {
     pub(crate) fn drop_absent_readers(&mut self, topic: &TopicState, now: Mono) {
         self.ephemeral.take_if(|hold| !hold.update(&self.by_name, topic, &self.cursors));
         self.announced.update(&self.by_name, now);
-        for (name, _) in self.awaiting_readers.extract_if(.., |_, until| *until <= now) {
+        for (name, _) in self.awaiting_readers.extract_if(|_, until| *until <= now) {
             if self.by_name.get(&name).is_some_and(Subscription::is_abandoned) {
                 self.by_name.remove(&name);
             }

@@ -3,8 +3,7 @@
 use crate::context::TopicContext;
 use crate::scan::LogScan;
 use crate::state::continuation::Resume;
-use crate::table::TransactionQuery;
-use crate::table::{SHARDS, ShardId};
+use crate::table::{SHARDS, ShardId, TransactionQuery};
 use futures::future::join_all;
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::transaction::{

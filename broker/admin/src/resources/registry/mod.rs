@@ -15,8 +15,8 @@ mod settings;
 mod subjects;
 
 use crate::route::Route;
+use geminga_api::acls::Operation;
 use geminga_broker_auth::{NamespaceOperation, Permission};
-use geminga_broker_catalog::acls::Operation;
 
 /// Any client of the namespace. Handlers also check the subject.
 const CLIENT: Permission = Permission::Namespace(NamespaceOperation::DescribeAny);

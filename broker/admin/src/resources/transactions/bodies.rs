@@ -1,7 +1,7 @@
 //! The JSON bodies of the transaction routes, with Pulsar's field names.
 
-use crate::maps::JsonMap;
-use crate::stats::{InternalStats, LedgerStats};
+use geminga_api::transactions::{TransactionInBufferStats, TransactionInPendingAckStats};
+use geminga_api::{InternalStats, LedgerStats};
 use geminga_broker_rules::transaction::{AckStatus, BufferStats, CoordinatorStats};
 use geminga_common::ids::LedgerId;
 use geminga_common::names::{SubscriptionName, TopicName};
@@ -32,18 +32,6 @@ bodies! {
         recover_start_time: u64,
         recover_end_time: u64,
     }
-    TransactionMetadata {
-        txn_id: String,
-        status: &'static str,
-        open_timestamp: u64,
-        /// The timeout in milliseconds after `openTimestamp`.
-        timeout_at: u64,
-        owner: Option<String>,
-        produced_partitions: JsonMap<TransactionInBufferStats>,
-        acked_partitions: JsonMap<JsonMap<TransactionInPendingAckStats>>,
-    }
-    TransactionInBufferStats { start_position: Option<String>, aborted: bool, }
-    TransactionInPendingAckStats { cumulative_ack_position: Option<String>, }
     TransactionBufferStats {
         state: &'static str,
         max_read_position: String,

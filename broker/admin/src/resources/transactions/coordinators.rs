@@ -2,7 +2,6 @@
 
 use super::bodies::{
     self, TransactionCoordinatorInfo, TransactionCoordinatorInternalStats, TransactionCoordinatorStats,
-    TransactionMetadata,
 };
 use crate::concurrent::try_buffered;
 use crate::maps::JsonMap;
@@ -13,6 +12,7 @@ use crate::route::{GET, POST, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
 use futures::FutureExt as _;
+use geminga_api::transactions::TransactionMetadata;
 use geminga_broker_auth::Permission::SuperUser;
 use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
 use geminga_broker_rules::transaction::{Participant, TransactionInfo, status_name};
@@ -127,12 +127,12 @@ async fn slow(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<JsonMap<Tra
 async fn describe(rest: &Rest, info: TransactionInfo) -> TransactionMetadata {
     let mut metadata = TransactionMetadata {
         txn_id: format!("({},{})", info.id.coordinator, info.id.number),
-        status: status_name(info.decision),
+        status: status_name(info.decision).to_owned(),
         open_timestamp: info.opened_ms,
         timeout_at: info.deadline_ms - info.opened_ms,
         owner: Some(info.owner).filter(|owner| !owner.is_empty()),
-        produced_partitions: JsonMap::default(),
-        acked_partitions: JsonMap::default(),
+        produced_partitions: BTreeMap::new(),
+        acked_partitions: BTreeMap::new(),
     };
     for Participant { topic, subscription } in info.participants {
         let ask = async {
@@ -147,7 +147,8 @@ async fn describe(rest: &Rest, info: TransactionInfo) -> TransactionMetadata {
         if let Some(name) = subscription {
             metadata
                 .acked_partitions
-                .get_or_default(topic)
+                .entry(topic)
+                .or_default()
                 .insert(name.to_string(), bodies::in_pending_acks(&stats, &name));
         } else {
             metadata.produced_partitions.insert(topic, bodies::in_buffer(&stats));

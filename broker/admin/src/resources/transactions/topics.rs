@@ -2,8 +2,7 @@
 
 use super::bodies::{
     self, PositionInPendingAckStats, READY, TransactionBufferInternalStats, TransactionBufferStats,
-    TransactionInBufferStats, TransactionInPendingAckStats, TransactionPendingAckInternalStats,
-    TransactionPendingAckStats,
+    TransactionPendingAckInternalStats, TransactionPendingAckStats,
 };
 use crate::api::ApiError;
 use crate::maps::CollectMap as _;
@@ -12,6 +11,7 @@ use crate::request::{Request, number};
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
+use geminga_api::transactions::{TransactionInBufferStats, TransactionInPendingAckStats};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_rules::transaction::BufferStats;
 use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};

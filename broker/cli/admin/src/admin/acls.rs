@@ -2,13 +2,15 @@
 
 use crate::client::Client;
 use crate::error::coded;
-use crate::output::{Column, items, table};
+use crate::output::{Column, table};
 use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, some_of, text};
 use anyhow::Result;
 use clap::ArgGroup;
+use geminga_api::acls::{Acl, CLUSTER_NAME, PatternType, ResourceType};
+use geminga_api::users::UserSummary;
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use reqwest::{Method, StatusCode};
@@ -18,13 +20,13 @@ use std::path::PathBuf;
 
 const OPERATIONS: [&str; 9] =
     ["all", "read", "write", "create", "delete", "alter", "describe", "describe-configs", "alter-configs"];
-const COLUMNS: &[Column] = &[
-    ("RESOURCE", "resource", text),
-    ("PATTERN", "pattern", text),
-    ("NAME", "name", text),
-    ("ROLE", "role", text),
-    ("OPERATION", "operation", text),
-    ("DENY", "deny", text),
+const COLUMNS: &[Column<Acl>] = &[
+    ("RESOURCE", |it| text(&it.resource)),
+    ("PATTERN", |it| text(&it.pattern)),
+    ("NAME", |it| text(&it.name)),
+    ("ROLE", |it| text(&it.role)),
+    ("OPERATION", |it| text(&it.operation)),
+    ("DENY", |it| text(it.deny.then_some(true))),
 ];
 
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -72,11 +74,10 @@ impl Import {
         }
         let mut left_out = String::new();
         if rules.has_patterns && !roles.contains(&"*") {
-            let listed = client.get::<Value>(&Resource::tenant(tenant).at("users")).await;
+            let listed = client.get::<Vec<UserSummary>>(&Resource::tenant(tenant).at("users")).await;
             // A role that may only change ACLs cannot list the users.
             let users = unless(StatusCode::FORBIDDEN, listed)?;
-            let known: BTreeSet<_> =
-                users.iter().flat_map(items).filter_map(|user| user["name"].as_str()).collect();
+            let known: BTreeSet<_> = users.iter().flatten().map(|user| &*user.name).collect();
             rules.users.retain(|name| users.is_some() && !known.contains(name) && !roles.contains(name));
             let named = if pattern_role.is_empty() { "" } else { " and the roles that you named" };
             let examples = if rules.users.is_empty() {
@@ -155,29 +156,33 @@ pub struct Selection {
 }
 
 impl Selection {
-    fn acls(&self) -> Vec<Value> {
-        let cluster = Vec::from_iter(self.cluster.then(|| "kafka-cluster".to_owned()));
-        let kinds = ["topic", "group", "transactional-id", "mqtt-topic", "amqp", "cluster"];
-        let pattern = if self.prefixed { "prefixed" } else { "literal" };
+    fn acls(&self) -> Result<Vec<Acl>> {
+        let cluster = Vec::from_iter(self.cluster.then(|| CLUSTER_NAME.to_owned()));
+        let pattern = if self.prefixed { PatternType::Prefixed } else { PatternType::Literal };
         let mut acls = Vec::new();
-        for (resource, names) in kinds.into_iter().zip([
-            &self.topic,
-            &self.group,
-            &self.transactional_id,
-            &self.mqtt_topic,
-            &self.amqp,
-            &cluster,
-        ]) {
+        for (resource, names) in [
+            (ResourceType::Topic, &self.topic),
+            (ResourceType::Group, &self.group),
+            (ResourceType::TransactionalId, &self.transactional_id),
+            (ResourceType::MqttTopic, &self.mqtt_topic),
+            (ResourceType::Amqp, &self.amqp),
+            (ResourceType::Cluster, &cluster),
+        ] {
             for name in names {
-                acls.extend(self.operations.iter().map(|operation| {
-                    json!({
-                        "resource": resource, "pattern": pattern, "name": name,
-                        "role": self.role, "operation": operation, "deny": self.deny,
-                    })
-                }));
+                for operation in &self.operations {
+                    let operation = serde_json::from_value(json!(operation))?;
+                    acls.push(Acl {
+                        resource,
+                        pattern,
+                        name: name.clone(),
+                        role: self.role.clone(),
+                        operation,
+                        deny: self.deny,
+                    });
+                }
             }
         }
-        acls
+        Ok(acls)
     }
 }
 
@@ -186,9 +191,9 @@ impl Verb {
         let Session { client, out } = session;
         let path = |namespace| Resource::namespace(namespace).at("acls");
         match &self {
-            Self::List { namespace } => out.list(&client.get(&path(namespace)).await?, COLUMNS),
+            Self::List { namespace } => out.list(&client.get::<Vec<_>>(&path(namespace)).await?, COLUMNS),
             Self::Add(it) => {
-                let acls = it.acls();
+                let acls = it.acls()?;
                 client.write(Method::POST, &path(&it.namespace), &acls).await?;
                 out.done(format_args!(
                     "Added {} to namespace {}.",
@@ -198,9 +203,9 @@ impl Verb {
             }
             Self::ImportMosquitto(import) => import.run(session).await,
             Self::Remove(it) => {
-                let removed: Value =
-                    client.exchange(Method::POST, &path(&it.namespace).at("remove"), &it.acls()).await?;
-                out.show(&removed, || match items(&removed) {
+                let removed: Vec<Acl> =
+                    client.exchange(Method::POST, &path(&it.namespace).at("remove"), &it.acls()?).await?;
+                out.show(&json!(removed), || match &removed[..] {
                     [] => "No ACL matched, so nothing was removed.".to_owned(),
                     acls => format!("Removed:\n{}", table(acls, COLUMNS)),
                 })

@@ -2,17 +2,17 @@
 
 use crate::client::Client;
 use crate::error::coded;
-use crate::output::{Column, escape, items};
+use crate::output::{Column, escape};
 use crate::progress::{POLL_INTERVAL, Progress};
 use crate::refusal::status_of;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::text;
 use anyhow::Result;
+use geminga_api::bookies::{BookieStatus, DrainStatus};
 use geminga_common::error::Code;
 use reqwest::Method;
-use serde::Deserialize;
-use serde_json::Value;
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -53,38 +53,40 @@ pub struct DrainArgs {
     wait: bool,
 }
 
-const COLUMNS: &[Column] = &[
-    ("BOOKIE", "bookieId", text),
-    ("ADDRESS", "address", text),
-    ("RUNNING", "running", text),
-    ("STATE", "state", text),
-    ("ZONE", "zone", text),
-    ("RACK", "rack", text),
-    ("GROUP", "group", text),
+const COLUMNS: &[Column<BookieStatus>] = &[
+    ("BOOKIE", |it| text(&it.bookie_id)),
+    ("ADDRESS", |it| text(&it.address)),
+    ("RUNNING", |it| text(&it.running)),
+    ("STATE", |it| text(&it.state)),
+    ("ZONE", |it| text(&it.zone)),
+    ("RACK", |it| text(&it.rack)),
+    ("GROUP", |it| text(&it.group)),
     // One word, because scripts split this table at spaces.
-    ("FREE", "freeBytes", |bytes| bytes.as_f64().map(|it| format!("{:.1}GB", it / 1e9)).unwrap_or_default()),
-    ("DRAIN", "drain", |drain| Drain::deserialize(drain).map(|it| it.describe()).unwrap_or_default()),
-    ("REBALANCE", "rebalance", |moves| Drain::deserialize(moves).map(|it| it.describe()).unwrap_or_default()),
+    ("FREE", |it| text(it.free_bytes.map(|bytes| format!("{:.1}GB", bytes as f64 / 1e9)))),
+    ("DRAIN", |it| text(it.drain.as_ref().map(describe_drain))),
+    ("REBALANCE", |it| text(it.rebalance.as_ref().map(describe_drain))),
 ];
 
 impl Verb {
     pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         let status = match self {
-            Self::List => return out.list(&client.get(&Resource::cluster("bookies/status")).await?, COLUMNS),
+            Self::List => {
+                return out.list(&client.get::<Vec<_>>(&Resource::cluster("bookies/status")).await?, COLUMNS);
+            }
             Self::Drain(DrainArgs { target, wait }) => drain(client, &target.id, wait).await?,
             Self::Undrain(Target { id }) => {
                 client.exchange(Method::DELETE, &resource("drain", &id), &()).await?
             }
         };
-        out.show(&status, || describe(&status))
+        out.show(&json!(status), || describe(&status))
     }
 }
 
 /// Drains a bookie, waits until it is empty, and returns a line with its state. Returns `None` if the cluster
 /// has no such bookie.
 pub async fn drain_if_registered(client: &Client, id: &str) -> Result<Option<String>> {
-    let all: Value = client.get(&Resource::cluster("bookies/status")).await?;
-    if !items(&all).iter().any(|bookie| bookie["bookieId"] == id) {
+    let all: Vec<BookieStatus> = client.get(&Resource::cluster("bookies/status")).await?;
+    if !all.iter().any(|bookie| bookie.bookie_id == id) {
         return Ok(None);
     }
     Ok(Some(describe(&drain(client, id, true).await?)))
@@ -95,14 +97,13 @@ fn resource(operation: &str, id: &str) -> Resource {
 }
 
 /// Requests a drain. With `wait`, shows its progress until the bookie is empty.
-async fn drain(client: &Client, id: &str, wait: bool) -> Result<Value> {
-    let mut status: Value = client.exchange(Method::PUT, &resource("drain", id), &()).await?;
+async fn drain(client: &Client, id: &str, wait: bool) -> Result<BookieStatus> {
+    let mut status: BookieStatus = client.exchange(Method::PUT, &resource("drain", id), &()).await?;
     let mut progress = Progress::polled();
     let mut last_progress = (Instant::now(), 0);
     loop {
-        let Ok(drain) = Drain::deserialize(&status["drain"]) else {
-            let text =
-                format_args!("the drain of {id} has ended early; the bookie is {}", text(&status["state"]));
+        let Some(drain) = &status.drain else {
+            let text = format_args!("the drain of {id} has ended early; the bookie is {}", status.state);
             return Err(coded(Code::PRECONDITION_FAILED, text));
         };
         if drain.drained || !wait {
@@ -121,7 +122,7 @@ async fn drain(client: &Client, id: &str, wait: bool) -> Result<Value> {
 }
 
 /// Asks for a bookie's status after a pause, and keeps asking while the broker restarts.
-async fn next_status(client: &Client, id: &str) -> Result<Value> {
+async fn next_status(client: &Client, id: &str) -> Result<BookieStatus> {
     let until = Instant::now() + BLOCKED_TIMEOUT;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -135,41 +136,24 @@ async fn next_status(client: &Client, id: &str) -> Result<Value> {
 }
 
 /// One line about a bookie and its drain.
-fn describe(status: &Value) -> String {
-    let drain =
-        Drain::deserialize(&status["drain"]).map(|it| format!(", {}", it.describe())).unwrap_or_default();
-    escape(&format!("{}: {}{drain}", text(&status["bookieId"]), text(&status["state"]))).into_owned()
+fn describe(status: &BookieStatus) -> String {
+    let drain = status.drain.as_ref().map(|it| format!(", {}", describe_drain(it))).unwrap_or_default();
+    escape(&format!("{}: {}{drain}", status.bookie_id, status.state)).into_owned()
 }
 
-/// The field `drain` of a bookie's status.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Drain {
-    drained: bool,
-    ledgers_moved: u64,
-    bytes_moved: u64,
-    ledgers_left: u64,
-    bytes_left: u64,
-    open_ledgers: u64,
-    seconds_left: Option<u64>,
-    problem: Option<String>,
-}
-
-impl Drain {
-    fn describe(&self) -> String {
-        let Self { ledgers_moved, bytes_moved, open_ledgers, .. } = *self;
-        let [moved, all] = [bytes_moved, bytes_moved + self.bytes_left].map(|bytes| bytes as f64 / 1e6);
-        let ledgers = ledgers_moved + self.ledgers_left;
-        let mut text = format!("{ledgers_moved} of {ledgers} ledgers moved, {moved:.1} of {all:.1} MB");
-        if open_ledgers > 0 {
-            text += &format!(", {open_ledgers} more still open");
-        }
-        if let Some(seconds) = self.seconds_left {
-            text += &format!(", about {} left", humantime::format_duration(Duration::from_secs(seconds)));
-        }
-        if let Some(problem) = &self.problem {
-            text += &format!("; blocked: {problem}");
-        }
-        text
+fn describe_drain(drain: &DrainStatus) -> String {
+    let DrainStatus { ledgers_moved, bytes_moved, open_ledgers, .. } = *drain;
+    let [moved, all] = [bytes_moved, bytes_moved + drain.bytes_left].map(|bytes| bytes as f64 / 1e6);
+    let ledgers = ledgers_moved + drain.ledgers_left;
+    let mut text = format!("{ledgers_moved} of {ledgers} ledgers moved, {moved:.1} of {all:.1} MB");
+    if open_ledgers > 0 {
+        text += &format!(", {open_ledgers} more still open");
     }
+    if let Some(seconds) = drain.seconds_left {
+        text += &format!(", about {} left", humantime::format_duration(Duration::from_secs(seconds)));
+    }
+    if let Some(problem) = &drain.problem {
+        text += &format!("; blocked: {problem}");
+    }
+    text
 }

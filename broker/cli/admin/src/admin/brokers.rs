@@ -1,12 +1,13 @@
 //! `geminga admin brokers` and `geminga admin status`.
 
-use crate::output::{Column, details, items, named_items, note, section};
+use crate::output::{Column, details, note, section, table};
 use crate::resource::Resource;
 use crate::session::Session;
-use crate::units::{length, rate, size, text, throughput};
+use crate::units::{rate, size, text, throughput};
 use anyhow::Result;
+use geminga_api::{BrokerOverview, ClusterOverview};
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
@@ -22,44 +23,46 @@ pub enum Verb {
     Health,
 }
 
-const CLUSTER: &[Column] = &[
-    ("Cluster", "cluster", text),
-    ("Brokers", "brokers", length),
-    ("Bookies", "bookies", text),
-    ("Tenants", "tenants", text),
-    ("Loaded topics", "activity.topics", text),
-    ("Producers", "activity.producers", text),
-    ("Consumers", "activity.consumers", text),
-    ("Messages in", "activity.rateIn", rate),
-    ("Bytes in", "activity.throughputIn", throughput),
-    ("Messages out", "activity.rateOut", rate),
-    ("Bytes out", "activity.throughputOut", throughput),
-    ("Backlog entries", "activity.backlog", text),
-    ("Storage", "activity.storageBytes", size),
+const CLUSTER: &[Column<ClusterOverview>] = &[
+    ("Cluster", |it| text(&it.cluster)),
+    ("Brokers", |it| text(it.brokers.len())),
+    ("Bookies", |it| text(&it.bookies)),
+    ("Tenants", |it| text(&it.tenants)),
+    ("Loaded topics", |it| text(&it.activity.topics)),
+    ("Producers", |it| text(&it.activity.producers)),
+    ("Consumers", |it| text(&it.activity.consumers)),
+    ("Messages in", |it| rate(it.activity.rate_in)),
+    ("Bytes in", |it| throughput(it.activity.throughput_in)),
+    ("Messages out", |it| rate(it.activity.rate_out)),
+    ("Bytes out", |it| throughput(it.activity.throughput_out)),
+    ("Backlog entries", |it| text(&it.activity.backlog)),
+    ("Storage", |it| size(it.activity.storage_bytes)),
 ];
-const BROKERS: &[Column] = &[
-    ("BROKER", "id", text),
-    ("LEADER", "leader", text),
-    ("VERSION", "version", text),
-    ("BUNDLES", "bundles", text),
-    ("TOPICS", "activity.topics", text),
-    ("PRODUCERS", "activity.producers", text),
-    ("CONSUMERS", "activity.consumers", text),
-    ("IN", "activity.rateIn", rate),
-    ("OUT", "activity.rateOut", rate),
+const BROKERS: &[Column<BrokerOverview>] = &[
+    ("BROKER", |it| text(&it.id)),
+    ("LEADER", |it| text(&it.leader)),
+    ("VERSION", |it| text(&it.version)),
+    ("BUNDLES", |it| text(it.error.is_none().then_some(it.bundles))),
+    ("TOPICS", |it| text(it.error.is_none().then_some(it.activity.topics))),
+    ("PRODUCERS", |it| text(it.error.is_none().then_some(it.activity.producers))),
+    ("CONSUMERS", |it| text(it.error.is_none().then_some(it.activity.consumers))),
+    ("IN", |it| rate(it.error.is_none().then_some(it.activity.rate_in))),
+    ("OUT", |it| rate(it.error.is_none().then_some(it.activity.rate_out))),
 ];
 
 impl Verb {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
         let Session { client, out } = session;
         match self {
-            Self::List => out.list(&overview(session).await?["brokers"], BROKERS),
+            Self::List => {
+                let brokers = overview(session).await?.brokers;
+                out.show(&to_json(&brokers), || table(&brokers, BROKERS))
+            }
             Self::Bundles { broker } => {
-                let clusters: Value = client.get(&Resource::cluster("clusters")).await?;
-                let resource = Resource::cluster("brokers").named(&text(&clusters[0])).named(&broker);
-                let owned: Value = client.get(&resource.at("ownedNamespaces")).await?;
-                let names = named_items(&owned).iter().map(|bundle| bundle["name"].clone()).collect();
-                out.list(&names, &[("BUNDLE", "", text)])
+                let clusters: Vec<String> = client.get(&Resource::cluster("clusters")).await?;
+                let resource = Resource::cluster("brokers").named(&text(clusters.first())).named(&broker);
+                let owned: Map<String, Value> = client.get(&resource.at("ownedNamespaces")).await?;
+                out.names("BUNDLE", owned.keys().cloned().collect())
             }
             Self::Health => {
                 client.call(Method::GET, &Resource::cluster("brokers/health")).await?;
@@ -71,22 +74,26 @@ impl Verb {
 
 pub(crate) async fn status(session: &Session) -> Result<()> {
     let overview = overview(session).await?;
-    session
-        .out
-        .show(&overview, || details(&overview, CLUSTER) + &section(items(&overview["brokers"]), BROKERS))
+    let mut json = json!(overview);
+    json["brokers"] = to_json(&overview.brokers);
+    session.out.show(&json, || details(&overview, CLUSTER) + &section(&overview.brokers, BROKERS))
 }
 
-/// Reads the overview, and removes the zeros that stand for the figures of a broker that did not answer.
-async fn overview(session: &Session) -> Result<Value> {
-    let mut overview: Value = session.client.get(&Resource::cluster("overview")).await?;
-    for broker in overview.get_mut("brokers").and_then(Value::as_array_mut).into_iter().flatten() {
-        if let Some(error) = broker["error"].as_str() {
-            note(format_args!(
-                "Broker {} did not answer, so its figures are missing: {error}",
-                text(&broker["id"])
-            ));
-            *broker = json!({ "id": broker["id"], "leader": broker["leader"], "error": error });
+async fn overview(session: &Session) -> Result<ClusterOverview> {
+    let overview: ClusterOverview = session.client.get(&Resource::cluster("overview")).await?;
+    for BrokerOverview { id, error, .. } in &overview.brokers {
+        if let Some(error) = error {
+            note(format_args!("Broker {id} did not answer, so its figures are missing: {error}"));
         }
     }
     Ok(overview)
+}
+
+/// Leaves out the figures of a broker that did not answer, so that they are not taken for zero.
+fn to_json(brokers: &[BrokerOverview]) -> Value {
+    let describe = |broker: &BrokerOverview| match &broker.error {
+        Some(error) => json!({ "id": broker.id, "leader": broker.leader, "error": error }),
+        None => json!(broker),
+    };
+    brokers.iter().map(describe).collect()
 }

@@ -9,8 +9,8 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{size, text, time};
 use anyhow::Result;
-use geminga_proto::admin::MessagePage;
-use serde_json::{Value, json};
+use geminga_api::inventory::Preview;
+use geminga_api::{BrowsedMessage, MessagePage, ValueEncoding};
 
 /// The most messages that one request returns.
 pub(crate) const PAGE_MAX: u64 = 1000;
@@ -78,31 +78,32 @@ impl Pages {
     }
 }
 
-const COLUMNS: &[Column] = &[
-    ("ID", "id", text),
-    ("PARTITION", "partition", text),
-    ("OFFSET", "offset", text),
-    ("PUBLISHED", "publishTime", time),
-    ("KEY", "key", text),
-    ("SIZE", "size", size),
-    ("PROPERTIES", "properties", text),
-    ("VALUE", "", preview),
+const COLUMNS: &[Column<BrowsedMessage>] = &[
+    ("ID", |it| text(&it.id)),
+    ("PARTITION", |it| text(&it.partition)),
+    ("OFFSET", |it| text(&it.offset)),
+    ("PUBLISHED", |it| time(it.publish_time)),
+    ("KEY", |it| text(&it.key)),
+    ("SIZE", |it| size(it.size)),
+    ("PROPERTIES", |it| text(&it.properties)),
+    ("VALUE", preview),
 ];
 
-fn preview(message: &Value) -> String {
-    let prefix = if message["encoding"] == "base64" { "base64:" } else { "" };
-    match (message["unreadable"].as_str(), message["value"].as_str()) {
+fn preview(message: &BrowsedMessage) -> String {
+    match (&message.unreadable, &message.value) {
         (Some(reason), _) => format!("(unreadable: {reason})"),
         (None, None) => "(null)".to_owned(),
-        (None, Some(value)) => {
-            format!("{prefix}{value}{}", if message["truncated"] == true { "…" } else { "" })
-        }
+        (None, Some(value)) => marked(value, message.encoding == ValueEncoding::Base64, message.truncated),
     }
 }
 
+fn marked(value: &str, is_base64: bool, is_truncated: bool) -> String {
+    format!("{}{value}{}", if is_base64 { "base64:" } else { "" }, if is_truncated { "…" } else { "" })
+}
+
 /// Like [`preview`], for a value that the server has not shortened for a table.
-pub(super) fn short_preview(message: &Value) -> String {
-    let whole = preview(message);
+pub(super) fn short_preview(preview: &Preview) -> String {
+    let whole = marked(&preview.value, preview.encoding == "base64", preview.truncated);
     let end = whole.floor_char_boundary(PREVIEW_BYTES as usize);
     if end < whole.len() { format!("{}…", &whole[..end]) } else { whole }
 }
@@ -132,7 +133,7 @@ impl Query {
             progress.update(scanned, None, format!("{scanned} messages searched, {} found", messages.len()));
         };
         drop(progress);
-        out.list(&json!(messages), COLUMNS)?;
+        out.list(&messages, COLUMNS)?;
         if timed_out {
             note("The search ran out of time. Pass --from earliest or a time to find older matches.");
         }

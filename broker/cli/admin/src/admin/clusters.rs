@@ -53,22 +53,20 @@ pub struct Peer {
     peer_tls_ca_file: Option<String>,
 }
 
-const FIELDS: &[Column] = &[
-    ("Service URL", "brokerServiceUrl", text),
-    ("Service URL with TLS", "brokerServiceUrlTls", text),
-    ("REST API", "serviceUrl", text),
-    ("REST API with TLS", "serviceUrlTls", text),
-    ("Connect with TLS", "brokerClientTlsEnabled", text),
-    ("CA file", "brokerClientTrustCertsFilePath", text),
-    ("Authentication", "authenticationPlugin", text),
+const FIELDS: &[Column<Value>] = &[
+    ("Service URL", |it| text(&it["brokerServiceUrl"])),
+    ("Service URL with TLS", |it| text(&it["brokerServiceUrlTls"])),
+    ("REST API", |it| text(&it["serviceUrl"])),
+    ("REST API with TLS", |it| text(&it["serviceUrlTls"])),
+    ("Connect with TLS", |it| text(&it["brokerClientTlsEnabled"])),
+    ("CA file", |it| text(&it["brokerClientTrustCertsFilePath"])),
+    ("Authentication", |it| text(&it["authenticationPlugin"])),
 ];
 
 impl Verb {
     pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         match self {
-            Self::List => {
-                out.list(&client.get(&Resource::cluster("clusters")).await?, &[("CLUSTER", "", text)])
-            }
+            Self::List => out.names("CLUSTER", client.get(&Resource::cluster("clusters")).await?),
             Self::Get(Cluster { cluster }) => {
                 let mut record: Map<String, Value> = client.get(&Resource::peer(&cluster)).await?;
                 record.remove("authenticationParameters");

@@ -9,12 +9,11 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::text;
 use anyhow::Result;
+use geminga_api::{CompactionStatus, OperationState};
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
-use geminga_proto::admin::OperationState;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
@@ -32,12 +31,15 @@ pub struct Args {
 #[serde(rename_all = "camelCase")]
 struct Status {
     topic: Option<TopicName>,
-    status: OperationState,
-    last_error: String,
+    #[serde(flatten)]
+    latest: CompactionStatus,
 }
 
-const COLUMNS: &[Column] =
-    &[("TOPIC", "topic", text), ("STATUS", "status", text), ("ERROR", "lastError", text)];
+const COLUMNS: &[Column<Status>] = &[
+    ("TOPIC", |it| text(&it.topic)),
+    ("STATUS", |it| text(it.latest.status)),
+    ("ERROR", |it| text(&it.latest.last_error)),
+];
 
 impl Args {
     pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
@@ -52,7 +54,7 @@ impl Args {
         };
         let mut states = each(&all, &read).await?;
         let mut progress = Progress::polled();
-        let is = |state| move |it: &&Status| it.status == state;
+        let is = |state| move |it: &&Status| it.latest.status == state;
         while let running @ 1.. = states.iter().filter(is(OperationState::Running)).count()
             && self.wait
         {
@@ -66,7 +68,7 @@ impl Args {
             tokio::time::sleep(POLL_INTERVAL).await;
             let next = each(&all, &read).await?;
             let was_lost = |(old, new): (&Status, &Status)| {
-                old.status == OperationState::Running && new.status == OperationState::NotRun
+                old.latest.status == OperationState::Running && new.latest.status == OperationState::NotRun
             };
             if states.iter().zip(&next).any(was_lost) {
                 let text = format_args!("{topic} was reloaded during the compaction. Run the command again");
@@ -78,9 +80,9 @@ impl Args {
         if let Some(failed) = states.iter().find(is(OperationState::Error)).filter(|_| self.wait) {
             return Err(coded(
                 Code::PERSISTENCE,
-                format_args!("compacting {topic} failed: {}", failed.last_error),
+                format_args!("compacting {topic} failed: {}", failed.latest.last_error),
             ));
         }
-        out.list(&json!(states), COLUMNS)
+        out.list(&states, COLUMNS)
     }
 }

@@ -1,13 +1,15 @@
 //! `geminga admin connections`.
 
-use crate::output::{Column, Output, items, named_items, note, table};
+use crate::output::{Column, Output, note, table};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{text, throughput, time};
 use anyhow::Result;
+use geminga_api::connections::{Connection, ConnectionList};
 use geminga_common::names::TenantName;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::json;
+use std::collections::BTreeMap;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
@@ -51,23 +53,23 @@ impl Scope {
     }
 }
 
-const COLUMNS: &[Column] = &[
-    ("ID", "id", text),
-    ("PROTOCOL", "protocol", text),
-    ("CLIENT", "client", text),
-    ("SOFTWARE", "software", text),
-    ("ROLE", "role", text),
-    ("ADDRESS", "address", text),
-    ("BROKER", "broker", text),
-    ("IN", "throughputIn", throughput),
-    ("OUT", "throughputOut", throughput),
-    ("SINCE", "connectedAt", time),
+const COLUMNS: &[Column<Connection>] = &[
+    ("ID", |it| text(&it.id)),
+    ("PROTOCOL", |it| text(&it.protocol)),
+    ("CLIENT", |it| text(&it.client)),
+    ("SOFTWARE", |it| text(&it.software)),
+    ("ROLE", |it| text(&it.role)),
+    ("ADDRESS", |it| text(&it.address)),
+    ("BROKER", |it| text(&it.broker)),
+    ("IN", |it| throughput(it.throughput_in)),
+    ("OUT", |it| throughput(it.throughput_out)),
+    ("SINCE", |it| time(it.connected_at)),
 ];
 
 /// Names the brokers whose part of an answer is missing.
-pub(super) fn note_unreachable(answer: &Value) {
-    for broker in named_items(&answer["unreachableBrokers"]) {
-        note(format_args!("Broker {} is missing: {}", text(&broker["name"]), text(&broker["value"])));
+pub(super) fn note_unreachable(brokers: &BTreeMap<String, String>) {
+    for (broker, reason) in brokers {
+        note(format_args!("Broker {broker} is missing: {reason}"));
     }
 }
 
@@ -77,13 +79,13 @@ impl Verb {
             Self::List { scope, protocol, search, limit } => {
                 let resource =
                     scope.resource().with_optional("protocol", protocol).with_optional("search", search);
-                let list: Value = client.get(&resource.with("limit", limit)).await?;
-                out.show(&list, || table(items(&list["connections"]), COLUMNS))?;
-                note_unreachable(&list);
-                if list["total"].as_u64() > Some(limit) && *out == Output::Table {
+                let list: ConnectionList = client.get(&resource.with("limit", limit)).await?;
+                out.show(&json!(list), || table(&list.connections, COLUMNS))?;
+                note_unreachable(&list.unreachable_brokers);
+                if list.total > limit && *out == Output::Table {
                     note(format_args!(
                         "These are the busiest of {}. Raise --limit, or pass --search.",
-                        list["total"]
+                        list.total
                     ));
                 }
                 Ok(())

@@ -1,7 +1,7 @@
 //! The verbs that move a subscription's cursor over a part of its backlog: `skip --count`, `expire` and `seek`.
 
 use super::operands::Subscription;
-use crate::confirm::{Consent, Count, Loss};
+use crate::confirm::{Consent, Loss};
 use crate::error::coded;
 use crate::partitions::{each_subscribed, is_partitioned, partitions};
 use crate::position::{MessageId, Position};
@@ -10,6 +10,7 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{duration, now_ms};
 use anyhow::Result;
+use geminga_api::MessageCount;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use reqwest::{Method, StatusCode};
@@ -31,7 +32,7 @@ pub(super) async fn skip(
     let mut requests = Vec::new();
     for partition in &all {
         let resource = Resource::subscription(partition, name);
-        let counted = client.get::<Count>(&resource.at("messageCount").with("entries", left)).await;
+        let counted = client.get::<MessageCount>(&resource.at("messageCount").with("entries", left)).await;
         let Some(counted) = unless(StatusCode::NOT_FOUND, counted).transpose() else { continue };
         // Without an exact count, it is not known whether anything is left for the next partition.
         let entries = counted.as_ref().ok().filter(|it| it.exact).map_or(left, |it| it.entries);

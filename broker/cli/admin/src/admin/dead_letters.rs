@@ -9,9 +9,9 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, rate, size, text};
 use anyhow::Result;
+use geminga_api::{REDRIVE_SUBSCRIPTION, RedriveRequest, RedriveResult, TopicSummary};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
-use geminga_proto::admin::{REDRIVE_SUBSCRIPTION, RedriveRequest, RedriveResult};
 use reqwest::Method;
 use serde_json::json;
 
@@ -73,16 +73,19 @@ pub struct Redrive {
     dry_run: bool,
 }
 
-const COLUMNS: &[Column] =
-    &[("TOPIC", "name", text), ("IN", "activity.rateIn", rate), ("STORAGE", "activity.storageBytes", size)];
+const COLUMNS: &[Column<TopicSummary>] = &[
+    ("TOPIC", |it| text(&it.name)),
+    ("IN", |it| rate(it.activity.map(|it| it.rate_in))),
+    ("STORAGE", |it| size(it.activity.map(|it| it.storage_bytes))),
+];
 
 impl Verb {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
         match self {
             Self::List { namespace } => {
                 let mut topics = topics::list(&session.client, &namespace, Some(SUFFIX)).await?;
-                topics.retain(|topic| text(&topic["name"]).ends_with(SUFFIX));
-                session.out.list(&topics.into(), COLUMNS)
+                topics.retain(|topic| topic.name.ends_with(SUFFIX));
+                session.out.list(&topics, COLUMNS)
             }
             Self::Inspect { source, query } => query.show(session, source.resource("deadLetters")?).await,
             Self::Redrive(redrive) => redrive.run(session).await,

@@ -5,8 +5,8 @@ use crate::output::escape;
 use crate::resource::Resource;
 use crate::session::Session;
 use anyhow::Result;
+use geminga_api::{Diagnosis, Finding, Severity};
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
-use geminga_proto::admin::{Diagnosis, Finding, Severity};
 use std::process::ExitCode;
 
 /// The exit status of `doctor` after a critical finding. A check that fails exits with 1.
@@ -39,8 +39,11 @@ impl ExplainArgs {
             (Some(topic), only) => Resource::topic(&topic).at("explain").with_optional("subscription", only),
             (None, Some(name)) => Resource::group(&self.namespace, &name).at("explain"),
             (None, None) => {
-                let of = if self.queue.is_some() { QUEUES } else { SESSIONS };
-                of.resource(&self.namespace).at("explain").with_optional("name", self.queue.or(self.session))
+                let collection = match self.queue {
+                    Some(_) => QUEUES.resource(&self.namespace),
+                    None => SESSIONS.resource(&self.namespace),
+                };
+                collection.at("explain").with_optional("name", self.queue.or(self.session))
             }
         };
         show(session, &resource).await.map(drop)

@@ -1,12 +1,13 @@
 //! The verbs `grants`, `grant` and `revoke` of namespaces and topics.
 
 use super::scope::Scope;
-use crate::output::{named_items, table};
+use crate::output::{Column, table};
 use crate::session::Session;
 use crate::units::text;
 use anyhow::Result;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::json;
+use std::collections::BTreeMap;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb<S: Scope> {
@@ -31,6 +32,9 @@ pub enum Verb<S: Scope> {
     },
 }
 
+const COLUMNS: &[Column<(String, Vec<String>)>] =
+    &[("ROLE", |(role, _)| text(role)), ("ACTIONS", |(_, actions)| text(actions))];
+
 impl<S: Scope> Verb<S> {
     pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         let (Self::Grants(scope) | Self::Grant { scope, .. } | Self::Revoke { scope, .. }) = &self;
@@ -41,10 +45,8 @@ impl<S: Scope> Verb<S> {
                 if S::INHERITS {
                     client.call(Method::GET, &scope.resource().at("partitions")).await?;
                 }
-                let all: Value = client.get(&grants).await?;
-                out.show(&all, || {
-                    table(&named_items(&all), &[("ROLE", "name", text), ("ACTIONS", "value", text)])
-                })
+                let all: BTreeMap<String, Vec<String>> = client.get(&grants).await?;
+                out.show(&json!(all), || table(all, COLUMNS))
             }
             Self::Grant { role, actions, .. } => {
                 client.write(Method::POST, &grants.named(&role), &actions).await?;

@@ -1,15 +1,19 @@
 //! `geminga admin groups`.
 
 use crate::confirm::{Consent, Loss};
-use crate::output::{Column, details, escape, items, section, table};
+use crate::output::{Column, details, escape, section, table};
 use crate::position::Position;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, text};
 use anyhow::Result;
+use geminga_api::groups::{
+    GroupDetails, GroupMember, GroupPartition, GroupSummary, OffsetChange, ResetRequest, ResetResult,
+    ResetTarget,
+};
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
@@ -55,7 +59,7 @@ pub struct Reset {
     name: Group,
     /// `earliest`, `latest`, a time such as `2026-05-01T12:00:00Z`, or an age such as `2h`.
     #[arg(long, value_name = "POSITION", value_parser = parse_target, group = "target")]
-    to: Option<Value>,
+    to: Option<ResetTarget>,
     /// Move to this offset.
     #[arg(long, value_name = "N", group = "target")]
     offset: Option<u64>,
@@ -70,59 +74,56 @@ pub struct Reset {
     consent: Consent,
 }
 
-fn parse_target(text: &str) -> Result<Value, String> {
+fn parse_target(text: &str) -> Result<ResetTarget, String> {
     match Position::parse(text) {
-        Ok(Position::Time(ms)) => Ok(json!({ "time": ms })),
-        Ok(end @ (Position::Earliest | Position::Latest)) => Ok(json!(end.to_string())),
+        Ok(Position::Time(ms)) => Ok(ResetTarget::Time(ms)),
+        Ok(Position::Earliest) => Ok(ResetTarget::Earliest),
+        Ok(Position::Latest) => Ok(ResetTarget::Latest),
         _ => Err("expected earliest, latest, a time like 2026-05-01T12:00:00Z, or an age like 2h".to_owned()),
     }
 }
 
-const CHANGES: &[Column] = &[
-    ("PARTITION", "topic", local_name),
-    ("FROM", "from", text),
-    ("TO", "to", text),
-    ("SKIPPED", "skipped", text),
-    ("REPEATED", "repeated", text),
-    ("NEW LAG", "lag", text),
+const CHANGES: &[Column<OffsetChange>] = &[
+    ("PARTITION", |it| text(it.topic.local())),
+    ("FROM", |it| text(&it.from)),
+    ("TO", |it| text(&it.to)),
+    ("SKIPPED", |it| text(&it.skipped)),
+    ("REPEATED", |it| text(&it.repeated)),
+    ("NEW LAG", |it| text(&it.lag)),
 ];
-pub(super) const COLUMNS: &[Column] = &[
-    ("GROUP", "name", text),
-    ("STATE", "state", text),
-    ("PROTOCOL", "groupType", text),
-    ("MEMBERS", "members", text),
-    ("LAG", "lag", text),
-    ("TOPICS", "topics", text),
+pub(super) const COLUMNS: &[Column<GroupSummary>] = &[
+    ("GROUP", |it| text(&it.name)),
+    ("STATE", |it| text(&it.state)),
+    ("PROTOCOL", |it| text(&it.group_type)),
+    ("MEMBERS", |it| text(&it.members)),
+    ("LAG", |it| text(&it.lag)),
+    ("TOPICS", |it| text(&it.topics)),
 ];
-const FIELDS: &[Column] = &[
-    ("Group", "name", text),
-    ("State", "state", text),
-    ("Protocol", "groupType", text),
-    ("Member type", "protocolType", text),
-    ("Assignor", "assignor", text),
-    ("Generation", "generation", text),
-    ("Lag", "lag", text),
+const FIELDS: &[Column<GroupDetails>] = &[
+    ("Group", |it| text(&it.status.name)),
+    ("State", |it| text(&it.status.state)),
+    ("Protocol", |it| text(&it.status.group_type)),
+    ("Member type", |it| text(&it.status.protocol_type)),
+    ("Assignor", |it| text(&it.status.assignor)),
+    ("Generation", |it| text(&it.status.generation)),
+    ("Lag", |it| text(&it.lag)),
 ];
-const PARTITIONS: &[Column] = &[
-    ("PARTITION", "topic", local_name),
-    ("START", "startOffset", text),
-    ("COMMITTED", "committedOffset", text),
-    ("END", "endOffset", text),
-    ("LAG", "lag", text),
-    ("RETENTION", "hasRetention", text),
-    ("MEMBER", "member", text),
+const PARTITIONS: &[Column<GroupPartition>] = &[
+    ("PARTITION", |it| text(it.topic.local())),
+    ("START", |it| text(&it.start_offset)),
+    ("COMMITTED", |it| text(&it.committed_offset)),
+    ("END", |it| text(&it.end_offset)),
+    ("LAG", |it| text(&it.lag)),
+    ("RETENTION", |it| text(&it.has_retention)),
+    ("MEMBER", |it| text(&it.member)),
 ];
-const MEMBERS: &[Column] = &[
-    ("MEMBER", "id", text),
-    ("INSTANCE", "instanceId", text),
-    ("CLIENT", "clientId", text),
-    ("HOST", "host", text),
-    ("DELAYS REBALANCE", "delaysRebalance", text),
+const MEMBERS: &[Column<GroupMember>] = &[
+    ("MEMBER", |it| text(&it.id)),
+    ("INSTANCE", |it| text(&it.instance_id)),
+    ("CLIENT", |it| text(&it.client_id)),
+    ("HOST", |it| text(&it.host)),
+    ("DELAYS REBALANCE", |it| text(&it.delays_rebalance)),
 ];
-
-fn local_name(topic: &Value) -> String {
-    TopicName::parse(&text(topic)).map_or_else(|_| text(topic), |name| name.local().to_owned())
-}
 
 impl Reset {
     async fn run(self, session: &Session) -> Result<()> {
@@ -130,32 +131,32 @@ impl Reset {
         let dry_run = self.consent.dry_run;
         let to = self
             .to
-            .or(self.offset.map(|it| json!({ "offset": it })))
-            .unwrap_or(json!({ "shift": self.shift }));
+            .or(self.offset.map(ResetTarget::Offset))
+            .unwrap_or(ResetTarget::Shift(self.shift.unwrap_or(0)));
         let topic = self.topic.map(|it| if it.contains('/') { it } else { format!("{namespace}/{it}") });
         let resource = Resource::group(namespace, group).at("reset");
         let send = async |dry_run: bool| {
-            let body = json!({ "to": to, "topic": topic, "dryRun": dry_run });
-            session.client.exchange::<Value>(Method::POST, &resource, &body).await
+            let body = ResetRequest { to, topic: topic.clone(), dry_run };
+            session.client.exchange::<ResetResult>(Method::POST, &resource, &body).await
         };
-        let effect = |result: &Value| {
-            let count = |name: &str| plural(result[name].as_u64().unwrap_or(0), "message");
-            format!("reset {}, to skip {} and repeat {}", resource.label, count("skipped"), count("repeated"))
+        let effect = |result: &ResetResult| {
+            let [skipped, repeated] = [result.skipped, result.repeated].map(|count| plural(count, "message"));
+            format!("reset {}, to skip {skipped} and repeat {repeated}", resource.label)
         };
         let mut result = send(true).await?;
         if !dry_run {
             self.consent.confirm(session, &effect(&result))?;
             result = send(false).await?;
         }
-        let summary = match (dry_run, result["members"].as_u64().unwrap_or(0)) {
+        let summary = match (dry_run, result.members as u64) {
             (false, _) => format!("Done: {}.", effect(&result)),
             (true, 0) => format!("Would {}. Nothing was changed.", effect(&result)),
             (true, members) => {
                 format!("Would {}. Stop its {} first.", effect(&result), plural(members, "member"))
             }
         };
-        session.out.show(&result, || {
-            format!("{}\n\n{}", table(items(&result["partitions"]), CHANGES), escape(&summary))
+        session.out.show(&json!(result), || {
+            format!("{}\n\n{}", table(&result.partitions, CHANGES), escape(&summary))
         })
     }
 }
@@ -166,21 +167,21 @@ impl Verb {
         match self {
             Self::List { namespace, topic } => {
                 let parent = topic.as_ref().map_or_else(|| Resource::namespace(&namespace), Resource::topic);
-                out.list(&client.get(&parent.at("groups")).await?, COLUMNS)
+                out.list(&client.get::<Vec<_>>(&parent.at("groups")).await?, COLUMNS)
             }
             Self::Show(Group { namespace, group }) => {
-                let group: Value = client.get(&Resource::group(&namespace, &group)).await?;
-                out.show(&group, || {
+                let group: GroupDetails = client.get(&Resource::group(&namespace, &group)).await?;
+                out.show(&json!(group), || {
                     details(&group, FIELDS)
-                        + &section(items(&group["partitions"]), PARTITIONS)
-                        + &section(items(&group["members"]), MEMBERS)
+                        + &section(&group.status.partitions, PARTITIONS)
+                        + &section(&group.status.members, MEMBERS)
                 })
             }
             Self::Reset(reset) => reset.run(session).await,
             Self::Delete { name: Group { namespace, group }, consent } => {
                 let resource = Resource::group(&namespace, &group);
-                let group: Value = client.get(&resource).await?;
-                let offsets = items(&group["partitions"]).iter().filter(|it| it["committedOffset"].is_u64());
+                let group: GroupDetails = client.get(&resource).await?;
+                let offsets = group.status.partitions.iter().filter(|it| it.committed_offset.is_some());
                 let action =
                     format!("delete {} with {}", resource.label, plural(offsets.count() as u64, "offset"));
                 consent.run(session, &action, Loss::Exactly(0), client.call(Method::DELETE, &resource)).await

@@ -3,15 +3,16 @@
 use crate::client::Client;
 use crate::confirm::{Consent, Loss};
 use crate::error::coded;
-use crate::output::{Column, details, items, section};
+use crate::output::{Column, details, section};
 use crate::resource::Resource;
 use crate::session::Session;
-use crate::units::{length, text};
+use crate::units::text;
 use anyhow::Result;
+use geminga_api::inventory::{AmqpBinding, AmqpExchange, AmqpQueue, Listed, MqttSession};
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::json;
 
 const PAGE_ROWS: usize = 500;
 
@@ -47,114 +48,127 @@ pub struct Named {
 }
 
 /// A REST collection, and how it is shown.
-pub(crate) struct Collection {
+pub(crate) struct Collection<T: 'static> {
     route: &'static str,
     noun: &'static str,
-    columns: &'static [Column],
-    fields: &'static [Column],
-    /// The fields that count the messages which a deletion drops.
-    message_counts: &'static [&'static str],
+    columns: &'static [Column<T>],
+    fields: &'static [Column<T>],
+    bindings: fn(&T) -> &[AmqpBinding],
+    /// The messages that a deletion drops, if they are known.
+    messages: fn(&T) -> Option<u64>,
 }
 
-pub(crate) const SESSIONS: Collection = Collection {
+pub(crate) const SESSIONS: Collection<MqttSession> = Collection {
     route: "mqttSessions",
     noun: "MQTT session",
     columns: &[
-        ("CLIENT", "name", text),
-        ("ADDRESS", "address", text),
-        ("FILTERS", "subscriptions", length),
-        ("PENDING", "pending", text),
-        ("IN FLIGHT", "inFlight", text),
+        ("CLIENT", |it| text(&it.name)),
+        ("ADDRESS", |it| text(&it.address)),
+        ("FILTERS", |it| text(it.subscriptions.len())),
+        ("PENDING", |it| text(&it.pending)),
+        ("IN FLIGHT", |it| text(&it.in_flight)),
     ],
     fields: &[
-        ("Client id", "name", text),
-        ("Address", "address", text),
-        ("Expiry (seconds)", "expirySeconds", text),
-        ("Filters", "subscriptions", text),
-        ("Pending", "pending", text),
-        ("In flight", "inFlight", text),
+        ("Client id", |it| text(&it.name)),
+        ("Address", |it| text(&it.address)),
+        ("Expiry (seconds)", |it| text(&it.expiry_seconds)),
+        ("Filters", |it| text(&it.subscriptions)),
+        ("Pending", |it| text(&it.pending)),
+        ("In flight", |it| text(&it.in_flight)),
     ],
-    message_counts: &["pending", "inFlight"],
+    bindings: |_| &[],
+    messages: |it| Some(it.pending + it.in_flight),
 };
 
-pub(crate) const QUEUES: Collection = Collection {
+pub(crate) const QUEUES: Collection<AmqpQueue> = Collection {
     route: "amqpQueues",
     noun: "AMQP queue",
     columns: &[
-        ("QUEUE", "name", text),
-        ("READY", "ready", text),
-        ("UNACKED", "unacked", text),
-        ("CONSUMERS", "consumers", text),
-        ("TOPIC", "topic", text),
+        ("QUEUE", |it| text(&it.name)),
+        ("READY", |it| text(&it.ready)),
+        ("UNACKED", |it| text(&it.unacked)),
+        ("CONSUMERS", |it| text(&it.consumers)),
+        ("TOPIC", |it| text(&it.topic)),
     ],
     fields: &[
-        ("Queue", "name", text),
-        ("Topic", "topic", text),
-        ("Exclusive", "exclusive", text),
-        ("Auto-delete", "autoDelete", text),
-        ("Arguments", "arguments", text),
-        ("Ready", "ready", text),
-        ("Unacknowledged", "unacked", text),
-        ("Consumers", "consumers", text),
+        ("Queue", |it| text(&it.name)),
+        ("Topic", |it| text(&it.topic)),
+        ("Exclusive", |it| text(&it.exclusive)),
+        ("Auto-delete", |it| text(&it.auto_delete)),
+        ("Arguments", |it| text(&it.arguments)),
+        ("Ready", |it| text(&it.ready)),
+        ("Unacknowledged", |it| text(&it.unacked)),
+        ("Consumers", |it| text(&it.consumers)),
     ],
-    message_counts: &["ready", "unacked"],
+    bindings: |_| &[],
+    messages: |it| Some(it.ready? + it.unacked?),
 };
 
-pub(crate) const EXCHANGES: Collection = Collection {
+pub(crate) const EXCHANGES: Collection<AmqpExchange> = Collection {
     route: "amqpExchanges",
     noun: "AMQP exchange",
-    columns: &[("EXCHANGE", "name", text), ("TYPE", "type", text), ("BINDINGS", "bindings", length)],
-    fields: &[("Exchange", "name", text), ("Type", "type", text), ("Durable", "durable", text)],
-    message_counts: &[],
+    columns: &[
+        ("EXCHANGE", |it| text(&it.name)),
+        ("TYPE", |it| text(&it.kind)),
+        ("BINDINGS", |it| text(it.bindings.len())),
+    ],
+    fields: &[
+        ("Exchange", |it| text(&it.name)),
+        ("Type", |it| text(&it.kind)),
+        ("Durable", |it| text(&it.durable)),
+    ],
+    bindings: |it| &it.bindings,
+    messages: |_| Some(0),
 };
 
-const BINDINGS: &[Column] = &[
-    ("DESTINATION", "destination", text),
-    ("IS EXCHANGE", "toExchange", text),
-    ("ROUTING KEY", "routingKey", text),
-    ("ARGUMENTS", "arguments", text),
+const BINDINGS: &[Column<AmqpBinding>] = &[
+    ("DESTINATION", |it| text(&it.destination)),
+    ("IS EXCHANGE", |it| text(&it.to_exchange)),
+    ("ROUTING KEY", |it| text(&it.routing_key)),
+    ("ARGUMENTS", |it| text(&it.arguments)),
 ];
 
 /// All items of a collection, read page by page.
-pub(super) async fn all(client: &Client, collection: &Resource) -> Result<Value> {
+pub(super) async fn all<T: Listed>(client: &Client, collection: &Resource) -> Result<Vec<T>> {
     let mut all = Vec::new();
     let mut from = String::new();
     loop {
         let resource = collection.clone().with("from", &from).with("limit", PAGE_ROWS + 1);
-        let mut page = client.get::<Vec<Value>>(&resource).await?.into_iter();
+        let mut page = client.get::<Vec<T>>(&resource).await?.into_iter();
         all.extend(page.by_ref().take(PAGE_ROWS));
-        let Some(next) = page.next() else { return Ok(all.into()) };
-        from = text(&next["name"]);
+        let Some(next) = page.next() else { return Ok(all) };
+        from = next.name().to_owned();
     }
 }
 
-impl Collection {
+impl<T: Listed> Collection<T> {
     pub(super) fn resource(&self, namespace: &NamespaceName) -> Resource {
         Resource::namespace(namespace).at(self.route)
     }
 
-    pub(super) async fn find(&self, client: &Client, Named { namespace, name }: &Named) -> Result<Value> {
-        let mut page: Vec<Value> =
+    pub(super) async fn find(&self, client: &Client, Named { namespace, name }: &Named) -> Result<T> {
+        let mut page: Vec<T> =
             client.get(&self.resource(namespace).with("from", name).with("limit", 1)).await?;
-        page.pop().filter(|item| item["name"] == *name).ok_or_else(|| {
+        page.pop().filter(|item| item.name() == name).ok_or_else(|| {
             coded(Code::NOT_FOUND, format_args!("{} {name:?} does not exist in {namespace}", self.noun))
         })
     }
 }
 
 impl Verb {
-    pub(crate) async fn run(self, session: &Session, of: &Collection) -> Result<()> {
+    pub(crate) async fn run(self, session: &Session, of: &Collection<impl Listed>) -> Result<()> {
         let Session { client, out } = session;
         match self {
             Self::List { namespace } => out.list(&all(client, &of.resource(&namespace)).await?, of.columns),
             Self::Show(named) => {
                 let item = of.find(client, &named).await?;
-                out.show(&item, || details(&item, of.fields) + &section(items(&item["bindings"]), BINDINGS))
+                out.show(&json!(item), || {
+                    details(&item, of.fields) + &section((of.bindings)(&item), BINDINGS)
+                })
             }
             Self::Delete { named, consent } => {
                 let item = of.find(client, &named).await?;
-                let count: Option<u64> = of.message_counts.iter().map(|field| item[field].as_u64()).sum();
-                let loss = count
+                let loss = (of.messages)(&item)
                     .map_or_else(|| Loss::Unknown("its broker did not answer".to_owned()), Loss::Exactly);
                 let resource = of.resource(&named.namespace).with("name", &named.name);
                 let action = format!("delete {} {:?} of {}", of.noun, named.name, named.namespace);

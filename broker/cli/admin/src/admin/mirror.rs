@@ -4,15 +4,19 @@ use super::scope::Namespace;
 use super::users::read_secret;
 use crate::error::coded;
 use crate::input;
-use crate::output::{Column, escape, items, table};
+use crate::output::{Column, escape, table};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, text};
 use anyhow::Result;
+use geminga_api::mirrors::{
+    Mirror, MirrorItem, MirrorRegistry, MirrorSasl, MirrorSchemas, MirrorStatus, MirrorTls, MirrorTopic,
+    Promotion,
+};
 use geminga_common::error::Code;
 use geminga_common::text::to_utf8;
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::PathBuf;
 
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -63,7 +67,7 @@ pub struct Source {
 }
 
 impl Source {
-    fn body<'a>(&'a self) -> Result<Value> {
+    fn body<'a>(&'a self) -> Result<Mirror> {
         let read = |path| {
             input::read(path, PEM_BYTES_MAX, |bytes| {
                 Ok(String::from_utf8_lossy(&to_utf8(bytes)?).into_owned())
@@ -72,17 +76,26 @@ impl Source {
         let pem = |path: &'a Option<PathBuf>| path.as_deref().map(read).transpose();
         let secret = |path: &Option<PathBuf>| path.as_deref().map(read_secret).transpose();
         let uses_tls = self.source_tls || self.source_ca_file.is_some() || self.source_cert_file.is_some();
-        let tls = json!({ "ca": pem(&self.source_ca_file)?, "certificate": pem(&self.source_cert_file)?, "key": pem(&self.source_key_file)? });
-        let sasl = json!({ "mechanism": self.source_mechanism, "username": self.source_user, "password": secret(&self.source_password_file)? });
-        let registry = json!({ "url": self.registry, "username": self.registry_user, "password": secret(&self.registry_password_file)? });
-        Ok(json!({
-            "bootstrapServers": self.source,
-            "topics": self.topics,
-            "groups": self.groups,
-            "tls": uses_tls.then_some(tls),
-            "sasl": self.source_user.is_some().then_some(sasl),
-            "schemaRegistry": self.registry.is_some().then_some(registry),
-        }))
+        let tls = MirrorTls {
+            ca: pem(&self.source_ca_file)?,
+            certificate: pem(&self.source_cert_file)?,
+            key: pem(&self.source_key_file)?,
+        };
+        let login = self
+            .source_mechanism
+            .clone()
+            .zip(self.source_user.clone())
+            .zip(secret(&self.source_password_file)?);
+        let username = self.registry_user.clone();
+        let password = secret(&self.registry_password_file)?;
+        Ok(Mirror {
+            bootstrap_servers: self.source.clone(),
+            topics: self.topics.clone(),
+            groups: self.groups.clone(),
+            tls: uses_tls.then_some(tls),
+            sasl: login.map(|((mechanism, username), password)| MirrorSasl { mechanism, username, password }),
+            schema_registry: self.registry.clone().map(|url| MirrorRegistry { url, username, password }),
+        })
     }
 }
 
@@ -108,29 +121,24 @@ pub enum Verb {
     Stop(Namespace),
 }
 
-fn render(status: &Value) -> String {
-    let columns: &[Column] = &[
-        ("TOPIC", "name", text),
-        ("STATE", "state", text),
-        ("LAG", "lag", text),
-        ("REASON", "reason", text),
+fn render(status: &MirrorStatus) -> String {
+    let columns: &[Column<MirrorTopic>] = &[
+        ("TOPIC", |it| text(&it.name)),
+        ("STATE", |it| text(&it.state)),
+        ("LAG", |it| text(&it.lag)),
+        ("REASON", |it| text(&it.reason)),
     ];
     let mut lines = Vec::new();
-    if let Some(schemas) = status["schemas"].as_object() {
-        lines.push(format!(
-            "Subjects: {}, of which {} are still to be compared.",
-            schemas["subjects"], schemas["pending"]
-        ));
+    if let Some(MirrorSchemas { subjects, pending }) = &status.schemas {
+        lines.push(format!("Subjects: {subjects}, of which {pending} are still to be compared."));
     }
-    for (list, verdict) in [("failures", "Cannot copy"), ("skipped", "Skipped")] {
+    for (items, verdict) in [(&status.failures, "Cannot copy"), (&status.skipped, "Skipped")] {
         let line =
-            |it: &Value| format!("{verdict} {} {}: {}", text(&it["kind"]), it["name"], text(&it["reason"]));
-        lines.extend(items(&status[list]).iter().map(line));
+            |it: &MirrorItem| format!("{verdict} {} {}: {}", text(&it.kind), json!(it.name), it.reason);
+        lines.extend(items.iter().map(line));
     }
-    lines.extend(status["error"].as_str().map(str::to_owned));
-    lines
-        .iter()
-        .fold(table(items(&status["topics"]), columns), |all, line| format!("{all}\n{}", escape(line)))
+    lines.extend(status.error.clone());
+    lines.iter().fold(table(&status.topics, columns), |all, line| format!("{all}\n{}", escape(line)))
 }
 
 impl Verb {
@@ -142,13 +150,10 @@ impl Verb {
                 out.done(format_args!("Started the mirror of {}.", source.namespace.namespace))
             }
             Self::Status(namespace) => {
-                let status: Value = client.get(&mirror(&namespace)).await?;
-                out.show(&status, || render(&status))?;
-                let topics = items(&status["topics"]).iter().filter(|it| !it["reason"].is_null());
-                match topics.count()
-                    + items(&status["failures"]).len()
-                    + usize::from(!status["error"].is_null())
-                {
+                let status: MirrorStatus = client.get(&mirror(&namespace)).await?;
+                out.show(&json!(status), || render(&status))?;
+                let topics = status.topics.iter().filter(|it| it.reason.is_some());
+                match topics.count() + status.failures.len() + usize::from(status.error.is_some()) {
                     0 => Ok(()),
                     count => Err(coded(
                         Code::MIRROR_INCOMPLETE,
@@ -158,7 +163,7 @@ impl Verb {
             }
             Self::Promote { namespace, topics, force } => {
                 let resource = mirror(&namespace).at("promote");
-                let body = json!({ "topics": topics, "force": force });
+                let body = Promotion { topics, force };
                 let names: Vec<String> = client.exchange(Method::POST, &resource, &body).await?;
                 out.show(&json!(names), || format!("Promoted {}.", plural(names.len() as u64, "topic")))
             }

@@ -3,10 +3,10 @@
 use crate::error::coded;
 use crate::input;
 use anyhow::{Result, bail, ensure};
+use geminga_api::acls::{Acl, Operation, PatternType, ResourceType};
 use geminga_common::error::Code;
 use geminga_common::names::is_topic_filter;
 use geminga_common::text;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -25,7 +25,7 @@ pub(super) fn read_lines(file: &Path) -> Result<Vec<(usize, String)>> {
 /// The contents of an ACL file.
 #[derive(Default)]
 pub(super) struct Rules<'a> {
-    pub(super) acls: Vec<Value>,
+    pub(super) acls: Vec<Acl>,
     /// The names in its `user` lines.
     pub(super) users: BTreeSet<&'a str>,
     /// Whether a `pattern` line allows something.
@@ -72,16 +72,22 @@ pub(super) fn parse<'a>(lines: &'a [(usize, String)], pattern_roles: &[&str]) ->
             ),
         };
         let operation = match access {
-            "read" | "write" => access,
-            "readwrite" | "deny" => "all",
+            "read" => Operation::Read,
+            "write" => Operation::Write,
+            "readwrite" | "deny" => Operation::All,
             _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
         };
         ensure!(
             !filter.is_empty() && is_topic_filter(filter),
             "line {number}: {filter:?} is not a topic filter. `+` must be a whole level, and `#` the last one"
         );
-        rules.acls.extend(roles.iter().map(|role| {
-            json!({ "resource": "mqtt-topic", "name": filter, "role": role, "operation": operation, "deny": deny })
+        rules.acls.extend(roles.iter().map(|role| Acl {
+            resource: ResourceType::MqttTopic,
+            pattern: PatternType::Literal,
+            name: filter.to_owned(),
+            role: (*role).to_owned(),
+            operation,
+            deny,
         }));
     }
     Ok(rules)
@@ -97,9 +103,8 @@ mod tests {
         let text = "topic a\n # note\nuser j doe\ntopic read a b/#\ntopic c\npattern deny %c\npattern %u\n";
         let lines = text::lines(text.as_bytes()).unwrap();
         let Rules { acls, skipped, .. } = parse(&lines, &["x", "y"]).unwrap();
-        let fields = |it: &Value| {
-            format!("{} {} {} {}", it["role"], it["operation"], it["name"], it["deny"]).replace('"', "")
-        };
+        let fields =
+            |it: &Acl| format!("{} {} {} {}", it.role, crate::units::text(it.operation), it.name, it.deny);
         assert_eq!(
             acls.iter().map(fields).collect::<Vec<_>>(),
             [

@@ -10,7 +10,7 @@ use crate::progress::Progress;
 use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
-use crate::units::{plural, text};
+use crate::units::plural;
 use anyhow::Result;
 use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
@@ -64,7 +64,7 @@ impl Verb {
                     None => client.get(&Resource::cluster("tenants")).await?,
                 };
                 let all = each(&tenants, async |tenant| namespaces_of(client, tenant).await).await?;
-                out.list(&json!(all.concat()), &[("NAMESPACE", "", text)])
+                out.list(&all.concat(), &[("NAMESPACE", ToString::to_string)])
             }
             Self::Create { name, bundles } => {
                 let policies = bundles.map(|count| json!({ "bundles": { "numBundles": count } }));

@@ -8,10 +8,10 @@ use crate::progress::{POLL_INTERVAL, Progress};
 use crate::resource::Resource;
 use crate::session::Session;
 use anyhow::Result;
+use geminga_api::{InternalStats, LedgerStats, MessageId, OffloadProgress, OperationState};
 use geminga_common::config::ByteSize;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
-use geminga_proto::admin::{InternalStats, LedgerStats, MessageId, OffloadProgress, OperationState};
 use reqwest::Method;
 use std::collections::BTreeMap;
 

@@ -67,8 +67,19 @@ fn syntax<S: Scope>() -> String {
     )
 }
 
-const COLUMNS: &[Column] =
-    &[("POLICY", "name", text), ("VALUE", "text", text), ("INHERITED", "inherited", text)];
+#[derive(serde::Serialize)]
+struct Row {
+    name: &'static str,
+    value: Option<Value>,
+    text: Option<String>,
+    inherited: Option<bool>,
+}
+
+const COLUMNS: &[Column<Row>] = &[
+    ("POLICY", |it| text(&it.name)),
+    ("VALUE", |it| text(&it.text)),
+    ("INHERITED", |it| text(&it.inherited)),
+];
 
 impl<S: Scope> Verb<S> {
     pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
@@ -77,7 +88,7 @@ impl<S: Scope> Verb<S> {
                 let selected =
                     policies::<S>().filter(|policy| name.is_none_or(|name| name.name == policy.name));
                 let rows = each(selected, async |policy| read(client, &scope, policy).await).await?;
-                out.list(&rows.into(), &COLUMNS[..2 + usize::from(S::INHERITS)])
+                out.list(&rows, &COLUMNS[..2 + usize::from(S::INHERITS)])
             }
             Self::Set { scope, name: policy, value } => {
                 let value = policy.parse(&value.join(" ")).map_err(|reason| {
@@ -126,7 +137,7 @@ pub(crate) fn method<S: Scope>(policy: &Policy) -> Method {
 }
 
 /// Reads a policy as a row: the API's value, its text, and whether a topic inherits it.
-async fn read<S: Scope>(client: &Client, scope: &S, policy: &Policy) -> Result<Value> {
+async fn read<S: Scope>(client: &Client, scope: &S, policy: &Policy) -> Result<Row> {
     let get = async |applied: bool| {
         let resource = readable(scope, policy);
         let value: Value = client.get(&resource.with_optional("applied", applied.then_some(true))).await?;
@@ -137,5 +148,5 @@ async fn read<S: Scope>(client: &Client, scope: &S, policy: &Policy) -> Result<V
     let is_inherited = S::INHERITS && own.is_none();
     let value = if is_inherited { get(true).await? } else { own };
     let (text, inherited) = value.as_ref().map(|value| (policy.format(value), is_inherited)).unzip();
-    Ok(json!({ "name": policy.name, "value": value, "text": text, "inherited": inherited }))
+    Ok(Row { name: policy.name, value, text, inherited })
 }

@@ -4,16 +4,18 @@ use super::browse::short_preview;
 use super::inventory::{self, EXCHANGES, Named, QUEUES};
 use crate::confirm::{Consent, Loss};
 use crate::error::coded;
-use crate::output::{Column, escape, items};
+use crate::output::{Column, escape};
 use crate::progress::Progress;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, size, text, time};
 use anyhow::Result;
+use geminga_api::inventory::{
+    AmqpBinding, NewBinding, NewExchange, NewQueue, QueueRedrive, QueueRedriveRequest, QueuedMessage,
+};
+use geminga_api::parse_argument;
 use geminga_common::error::Code;
-use geminga_proto::admin::parse_argument;
 use reqwest::Method;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -122,15 +124,15 @@ pub struct Redrive {
     dry_run: bool,
 }
 
-const MESSAGES: &[Column] = &[
-    ("PUBLISHED", "publishTime", time),
-    ("EXCHANGE", "exchange", text),
-    ("ROUTING KEY", "routingKey", text),
-    ("DEAD IN", "deadLetteredFrom", text),
-    ("REASON", "deadLetterReason", text),
-    ("SIZE", "size", size),
-    ("PROPERTIES", "properties", text),
-    ("VALUE", "", short_preview),
+const MESSAGES: &[Column<QueuedMessage>] = &[
+    ("PUBLISHED", |it| time(it.publish_time)),
+    ("EXCHANGE", |it| text(&it.exchange)),
+    ("ROUTING KEY", |it| text(&it.routing_key)),
+    ("DEAD IN", |it| text(&it.dead_lettered_from)),
+    ("REASON", |it| text(&it.dead_letter_reason)),
+    ("SIZE", |it| size(it.preview.size)),
+    ("PROPERTIES", |it| text(&it.properties)),
+    ("VALUE", |it| short_preview(&it.preview)),
 ];
 
 fn of_queue(named: &Named, operation: &str) -> Resource {
@@ -138,7 +140,7 @@ fn of_queue(named: &Named, operation: &str) -> Resource {
 }
 
 impl Arguments {
-    fn to_json(&self) -> Value {
+    fn to_json(&self) -> serde_json::Map<String, Value> {
         self.arguments.iter().cloned().collect()
     }
 }
@@ -148,11 +150,19 @@ impl Declaration {
     async fn run(self, Session { client, out }: &Session, kind: Option<String>) -> Result<()> {
         let Named { namespace, name } = self.named;
         let arguments = self.arguments.to_json();
-        let mut body =
-            json!({ "durable": !self.transient, "autoDelete": self.auto_delete, "arguments": arguments });
-        let (of, noun) = if kind.is_some() { (EXCHANGES, "exchange") } else { (QUEUES, "queue") };
-        kind.into_iter().for_each(|kind| body["type"] = kind.into());
-        client.write(Method::PUT, &of.resource(&namespace).with("name", &name), &body).await?;
+        let durable = !self.transient;
+        let auto_delete = self.auto_delete;
+        let (noun, resource, body) = match kind {
+            Some(kind) => (
+                "exchange",
+                EXCHANGES.resource(&namespace),
+                json!(NewExchange { kind, durable, auto_delete, arguments }),
+            ),
+            None => {
+                ("queue", QUEUES.resource(&namespace), json!(NewQueue { durable, auto_delete, arguments }))
+            }
+        };
+        client.write(Method::PUT, &resource.with("name", &name), &body).await?;
         out.done(format_args!("Declared {noun} {name:?} in {namespace}."))
     }
 }
@@ -164,69 +174,63 @@ impl BindingVerb {
         let bindings = Resource::namespace(namespace).at("amqpBindings");
         let key = key.as_deref().unwrap_or_default();
         if let Self::Bind(_) = self {
-            let body = json!({
-                "source": source, "destination": name, "toExchange": to_exchange, "routingKey": key,
-                "arguments": arguments.to_json(),
-            });
+            let body = NewBinding {
+                source: source.clone(),
+                destination: name.clone(),
+                to_exchange,
+                routing_key: key.to_owned(),
+                arguments: arguments.to_json(),
+            };
             client.write(Method::POST, &bindings, &body).await?;
             return out.done(format_args!("Bound {name:?} to {source:?} with the key {key:?}."));
         }
         // The server lists arguments as text.
         let as_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let wanted: Value =
+        let wanted: BTreeMap<_, _> =
             arguments.arguments.iter().map(|(name, value)| (name.clone(), as_text(value))).collect();
         let exchange =
             EXCHANGES.find(client, &Named { namespace: namespace.clone(), name: source.clone() }).await?;
-        let is_it = |it: &&Value| {
-            it["destination"] == *name
-                && it["toExchange"] == to_exchange
-                && it["routingKey"] == key
-                && it["arguments"] == wanted
+        let is_it = |it: &&AmqpBinding| {
+            it.destination == *name
+                && it.to_exchange == to_exchange
+                && it.routing_key == key
+                && it.arguments == wanted
         };
-        let found = items(&exchange["bindings"]).iter().find(is_it).ok_or_else(|| {
+        let found = exchange.bindings.iter().find(is_it).ok_or_else(|| {
             coded(
                 Code::NOT_FOUND,
                 format_args!("{source:?} has no binding to {name:?} with this key and these arguments"),
             )
         })?;
         let ends = bindings.with("source", source).with("destination", name).with("toExchange", to_exchange);
-        client.call(Method::DELETE, &ends.with("id", text(&found["id"]))).await?;
+        client.call(Method::DELETE, &ends.with("id", &found.id)).await?;
         out.done(format_args!("Unbound {name:?} from {source:?}."))
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct Redriven {
-    redriven: BTreeMap<String, u64>,
-    skipped: BTreeMap<String, u64>,
-    remaining: u64,
-}
-
-impl Redriven {
-    fn summary(&self, dry_run: bool) -> String {
-        let (moved, left) = if dry_run { ("Would redrive", "Would leave") } else { ("Redrove", "Left") };
-        let messages = |count: &u64| plural(*count, "message");
-        let moved =
-            self.redriven.iter().map(|(queue, count)| format!("{moved} {} to {queue}.", messages(count)));
-        let left =
-            self.skipped.iter().map(|(reason, count)| format!("{left} {}: {reason}.", messages(count)));
-        let rest = (self.remaining > 0).then(|| format!("Did not examine {}.", messages(&self.remaining)));
-        let lines: Vec<_> = moved.chain(left).chain(rest).map(|line| escape(&line).into_owned()).collect();
-        if lines.is_empty() { "No message is ready.".to_owned() } else { lines.join("\n") }
-    }
+fn summary(total: &QueueRedrive, dry_run: bool) -> String {
+    let (moved, left) = if dry_run { ("Would redrive", "Would leave") } else { ("Redrove", "Left") };
+    let messages = |count: &u64| plural(*count, "message");
+    let moved =
+        total.redriven.iter().map(|(queue, count)| format!("{moved} {} to {queue}.", messages(count)));
+    let left = total.skipped.iter().map(|(reason, count)| format!("{left} {}: {reason}.", messages(count)));
+    let rest = (total.remaining > 0).then(|| format!("Did not examine {}.", messages(&total.remaining)));
+    let lines: Vec<_> = moved.chain(left).chain(rest).map(|line| escape(&line).into_owned()).collect();
+    if lines.is_empty() { "No message is ready.".to_owned() } else { lines.join("\n") }
 }
 
 impl Redrive {
     async fn run(self, Session { client, out }: &Session) -> Result<()> {
         let resource = of_queue(&self.named, "redrive");
-        let mut total = Redriven::default();
+        let mut total = QueueRedrive::default();
         let mut progress = Progress::counting();
         // Fixed after the first request, so that messages which die again are not redriven in a loop.
         let mut limit = self.limit.unwrap_or(u64::MAX);
         let mut done = 0;
         loop {
-            let body = json!({ "to": self.to, "limit": limit - done, "dryRun": self.dry_run });
-            let step: Redriven = client.exchange(Method::POST, &resource, &body).await?;
+            let body =
+                QueueRedriveRequest { to: self.to.clone(), limit: Some(limit - done), dry_run: self.dry_run };
+            let step: QueueRedrive = client.exchange(Method::POST, &resource, &body).await?;
             let moved = step.redriven.values().sum::<u64>();
             let skipped = step.skipped.values().sum::<u64>();
             limit = limit.min(done + moved + skipped + step.remaining);
@@ -245,7 +249,7 @@ impl Redrive {
         drop(progress);
         let mut result = json!(total);
         result["dryRun"] = self.dry_run.into();
-        out.show(&result, || total.summary(self.dry_run))?;
+        out.show(&result, || summary(&total, self.dry_run))?;
         match total.skipped.values().sum() {
             count @ 1.. if !self.dry_run => Err(coded(
                 Code::PRECONDITION_FAILED,
@@ -263,11 +267,12 @@ impl QueueVerb {
             Self::Inventory(verb) => verb.run(session, &QUEUES).await,
             Self::Declare(declaration) => declaration.run(session, None).await,
             Self::Binding(verb) => verb.run(session, false).await,
-            Self::Peek { named, limit } => {
-                out.list(&client.get(&of_queue(&named, "messages").with("limit", limit)).await?, MESSAGES)
-            }
+            Self::Peek { named, limit } => out.list(
+                &client.get::<Vec<_>>(&of_queue(&named, "messages").with("limit", limit)).await?,
+                MESSAGES,
+            ),
             Self::Purge { named, consent } => {
-                let ready = QUEUES.find(client, &named).await?["ready"].as_u64();
+                let ready = QUEUES.find(client, &named).await?.ready;
                 let loss = ready
                     .map_or_else(|| Loss::Unknown("its broker did not answer".to_owned()), Loss::Exactly);
                 let action = format!("purge AMQP queue {:?} of {}", named.name, named.namespace);

@@ -1,15 +1,19 @@
 //! `geminga admin tenants quota` and `tenants usage`.
 
 use super::operands::Tenant;
+use crate::error::coded;
 use crate::output::{Column, details, table};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{parse_count, size, text};
 use anyhow::Result;
+use geminga_api::quotas::{FullUsage, TenantQuota, TenantUsage};
 use geminga_common::config::ByteSize;
+use geminga_common::error::Code;
 use geminga_common::names::TenantName;
 use reqwest::Method;
-use serde_json::{Map, Value, json};
+use serde_json::json;
+use std::num::NonZeroU64;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
@@ -33,80 +37,117 @@ pub enum Verb {
 pub struct Limits {
     /// Messages published per second.
     #[arg(long, value_name = "N", value_parser = count)]
-    publish_rate: Option<Value>,
+    publish_rate: Option<Limit>,
     /// Bytes published per second, such as `10MB`.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
-    publish_bytes: Option<Value>,
+    publish_bytes: Option<Limit>,
     /// Messages delivered per second.
     #[arg(long, value_name = "N", value_parser = count)]
-    dispatch_rate: Option<Value>,
+    dispatch_rate: Option<Limit>,
     /// Bytes delivered per second.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
-    dispatch_bytes: Option<Value>,
+    dispatch_bytes: Option<Limit>,
     /// Stored bytes, such as `50GiB`.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
-    storage: Option<Value>,
+    storage: Option<Limit>,
     /// Topics, counting each partition.
     #[arg(long, value_name = "N", value_parser = count)]
-    topics: Option<Value>,
+    topics: Option<Limit>,
     /// Client connections.
     #[arg(long, value_name = "N", value_parser = count)]
-    connections: Option<Value>,
+    connections: Option<Limit>,
     /// Namespaces. `unlimited` returns to the tenant's default.
     #[arg(long, value_name = "N", value_parser = count)]
-    namespaces: Option<Value>,
+    namespaces: Option<Limit>,
     /// Bytes of schemas, ACLs, users, policies and AMQP declarations. `unlimited` returns to the tenant's default.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
-    metadata: Option<Value>,
+    metadata: Option<Limit>,
 }
 
-/// The limits, in the order of the fields of [`Limits`].
-const LIMITS: [Column; 9] = [
-    ("publish-rate", "publishRateInMsgs", text),
-    ("publish-bytes", "publishRateInBytes", size),
-    ("dispatch-rate", "dispatchRateInMsgs", text),
-    ("dispatch-bytes", "dispatchRateInBytes", size),
-    ("storage", "maxStorageBytes", size),
-    ("topics", "maxTopics", text),
-    ("connections", "maxConnections", text),
-    ("namespaces", "maxNamespaces", text),
-    ("metadata", "maxMetadataBytes", size),
-];
+/// `None` means unlimited.
+#[derive(Clone, Copy, Debug)]
+struct Limit(Option<u64>);
 
-const TRAFFIC: &[Column] = &[
-    ("Offloaded", "offloadedStorageSize", size),
-    ("Messages in", "msgInCounter", text),
-    ("Bytes in", "bytesInCounter", size),
-    ("Bytes in, class bookkeeper", "bookkeeperBytesIn", size),
-    ("Bytes in, class object", "objectBytesIn", size),
-    ("Log PUTs, class object", "objectLogPuts", text),
-    ("Offload requests", "offloadRequests", text),
-    ("Offload traffic", "offloadBytes", size),
-    ("Messages out", "msgOutCounter", text),
-    ("Bytes out", "bytesOutCounter", size),
-];
-
-fn count(text: &str) -> Result<Value, String> {
-    if text == "unlimited" { Ok(Value::Null) } else { parse_count(text).map(Value::from) }
-}
-
-fn bytes(text: &str) -> Result<Value, String> {
-    if text == "unlimited" {
-        return Ok(Value::Null);
+impl Limits {
+    fn apply(&self, quota: &mut TenantQuota) -> Result<()> {
+        for (given, stored) in [
+            (self.publish_rate, &mut quota.publish_rate_in_msgs),
+            (self.publish_bytes, &mut quota.publish_rate_in_bytes),
+            (self.dispatch_rate, &mut quota.dispatch_rate_in_msgs),
+            (self.dispatch_bytes, &mut quota.dispatch_rate_in_bytes),
+            (self.storage, &mut quota.max_storage_bytes),
+            (self.topics, &mut quota.max_topics),
+            (self.connections, &mut quota.max_connections),
+            (self.namespaces, &mut quota.max_namespaces),
+            (self.metadata, &mut quota.max_metadata_bytes),
+        ] {
+            match given {
+                Some(Limit(Some(0))) => {
+                    return Err(coded(Code::BAD_REQUEST, "a quota must be positive, or `unlimited`"));
+                }
+                Some(Limit(limit)) => *stored = limit.and_then(NonZeroU64::new),
+                None => {}
+            }
+        }
+        Ok(())
     }
-    text.parse::<ByteSize>().map(|size| size.bytes().into()).map_err(|error| error.to_string())
 }
 
-fn limit(quota: &Value, (_, field, format): &Column) -> String {
-    quota.get(field).map_or_else(|| "unlimited".to_owned(), format)
+struct Row {
+    name: &'static str,
+    format: fn(u64) -> String,
+    limit: Option<NonZeroU64>,
+    /// `None` for a rate.
+    used: Option<u64>,
 }
 
-/// The quota with the default limits, which the usage has.
-fn with_defaults(quota: &Value, usage: &Value) -> Value {
-    let limits = LIMITS
-        .iter()
-        .filter_map(|(_, field, _)| Some((*field, quota.get(field).or(usage.get(field))?.clone())));
-    limits.collect()
+/// The limits in force, which may be defaults.
+fn rows(quota: &TenantQuota, full: &FullUsage) -> [Row; 9] {
+    let row = |name, format: fn(u64) -> String, limit, used| Row { name, format, limit, used };
+    let namespaces = quota.max_namespaces.or(full.limits.max_namespaces.and_then(NonZeroU64::new));
+    let metadata = quota.max_metadata_bytes.or(full.limits.max_metadata_bytes.and_then(NonZeroU64::new));
+    [
+        row("publish-rate", text, quota.publish_rate_in_msgs, None),
+        row("publish-bytes", size, quota.publish_rate_in_bytes, None),
+        row("dispatch-rate", text, quota.dispatch_rate_in_msgs, None),
+        row("dispatch-bytes", size, quota.dispatch_rate_in_bytes, None),
+        row("storage", size, quota.max_storage_bytes, Some(full.usage.storage_size)),
+        row("topics", text, quota.max_topics, Some(full.usage.topics)),
+        row("connections", text, quota.max_connections, Some(full.usage.activity.connections)),
+        row("namespaces", text, namespaces, full.namespaces),
+        row("metadata", size, metadata, full.metadata_bytes),
+    ]
+}
+
+const NAME: Column<Row> = ("QUOTA", |it| text(it.name));
+const USED: Column<Row> = ("USED", |it| text(it.used.map(it.format)));
+const LIMIT: Column<Row> = ("LIMIT", |it| it.limit.map(u64::from).map_or("unlimited".to_owned(), it.format));
+const SHARE: Column<Row> = ("SHARE", |it| {
+    text(it.used.zip(it.limit).map(|(used, all)| format!("{:.0}%", 100.0 * used as f64 / all.get() as f64)))
+});
+
+const TRAFFIC: &[Column<TenantUsage>] = &[
+    ("Offloaded", |it| size(it.offloaded_storage_size)),
+    ("Messages in", |it| text(&it.activity.messages_in)),
+    ("Bytes in", |it| size(it.activity.bytes_in)),
+    ("Bytes in, class bookkeeper", |it| size(it.storage.bookkeeper_bytes_in)),
+    ("Bytes in, class object", |it| size(it.storage.object_bytes_in)),
+    ("Log PUTs, class object", |it| text(&it.storage.object_log_puts)),
+    ("Offload requests", |it| text(&it.storage.offload_requests)),
+    ("Offload traffic", |it| size(it.storage.offload_bytes)),
+    ("Messages out", |it| text(&it.activity.messages_out)),
+    ("Bytes out", |it| size(it.activity.bytes_out)),
+];
+
+fn count(text: &str) -> Result<Limit, String> {
+    if text == "unlimited" { Ok(Limit(None)) } else { parse_count(text).map(|count| Limit(Some(count))) }
+}
+
+fn bytes(text: &str) -> Result<Limit, String> {
+    if text == "unlimited" {
+        return Ok(Limit(None));
+    }
+    text.parse::<ByteSize>().map(|size| Limit(Some(size.bytes()))).map_err(|error| error.to_string())
 }
 
 impl Verb {
@@ -116,64 +157,24 @@ impl Verb {
         match self {
             Self::Get(_) => {}
             Self::Set { limits, .. } => {
-                let Limits {
-                    publish_rate,
-                    publish_bytes,
-                    dispatch_rate,
-                    dispatch_bytes,
-                    storage,
-                    topics,
-                    connections,
-                    namespaces,
-                    metadata,
-                } = &**limits;
-                let given = [
-                    publish_rate,
-                    publish_bytes,
-                    dispatch_rate,
-                    dispatch_bytes,
-                    storage,
-                    topics,
-                    connections,
-                    namespaces,
-                    metadata,
-                ];
-                let mut quota: Map<String, Value> = client.get(&resource).await?;
-                quota.extend(
-                    LIMITS.iter().zip(given).filter_map(|(it, value)| Some((it.1.into(), value.clone()?))),
-                );
+                let mut quota = client.get(&resource).await?;
+                limits.apply(&mut quota)?;
                 client.write(Method::POST, &resource, &quota).await?;
             }
             Self::Remove(_) => client.call(Method::DELETE, &resource).await?,
         }
-        let quota: Value = client.get(&resource).await?;
-        let limits = with_defaults(&quota, &client.get(&Resource::tenant(&name.tenant).at("usage")).await?);
-        let rows = LIMITS.map(|it| json!({ "name": it.0, "limit": limit(&limits, &it) }));
-        out.show(&quota, || table(&rows, &[("QUOTA", "name", text), ("LIMIT", "limit", text)]))
+        let quota: TenantQuota = client.get(&resource).await?;
+        let usage = client.get(&Resource::tenant(&name.tenant).at("usage")).await?;
+        out.show(&json!(quota), || table(rows(&quota, &usage), &[NAME, LIMIT]))
     }
 }
 
 pub(super) async fn usage(Session { client, out }: &Session, tenant: &TenantName) -> Result<()> {
     let resource = Resource::tenant(tenant);
-    let usage: Value = client.get(&resource.at("usage")).await?;
-    let quota: Value = client.get(&resource.at("quota")).await?;
-    let limits = with_defaults(&quota, &usage);
-    let row = |(it, field): (&Column, &str)| {
-        let share = usage[field].as_f64().zip(limits[it.1].as_f64()).map(|(used, all)| 100.0 * used / all);
-        let share = share.map(|share| format!("{share:.0}%"));
-        json!({ "name": it.0, "used": it.2(&usage[field]), "limit": limit(&limits, it), "share": share })
-    };
-    let rows: Vec<_> = LIMITS[4..]
-        .iter()
-        .zip(["storageSize", "topics", "connections", "namespaces", "metadataBytes"])
-        .map(row)
-        .collect();
-    let columns: &[Column] = &[
-        ("QUOTA", "name", text),
-        ("USED", "used", text),
-        ("LIMIT", "limit", text),
-        ("SHARE", "share", text),
-    ];
-    let render = || format!("{}\n\n{}", table(&rows, columns), details(&usage, TRAFFIC));
+    let usage: FullUsage = client.get(&resource.at("usage")).await?;
+    let quota: TenantQuota = client.get(&resource.at("quota")).await?;
+    let rows = rows(&quota, &usage).into_iter().filter(|it| it.used.is_some());
+    let render =
+        || format!("{}\n\n{}", table(rows, &[NAME, USED, LIMIT, SHARE]), details(&usage.usage, TRAFFIC));
     out.show(&json!({ "usage": usage, "quota": quota }), render)
 }

@@ -9,10 +9,11 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{size, text, time};
 use anyhow::Result;
+use geminga_api::inventory::RetainedMessage;
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::json;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
@@ -39,32 +40,33 @@ pub enum Verb {
     },
 }
 
-const COLUMNS: &[Column] = &[
-    ("TOPIC", "name", text),
-    ("PUBLISHED", "publishTime", time),
-    ("QOS", "qos", text),
-    ("SIZE", "size", size),
-    ("VALUE", "", short_preview),
+const COLUMNS: &[Column<RetainedMessage>] = &[
+    ("TOPIC", |it| text(&it.name)),
+    ("PUBLISHED", |it| time(it.publish_time)),
+    ("QOS", |it| text(&it.qos)),
+    ("SIZE", |it| size(it.preview.size)),
+    ("VALUE", |it| short_preview(&it.preview)),
 ];
-const FIELDS: &[Column] = &[
-    ("Topic", "name", text),
-    ("Publisher", "clientId", text),
-    ("Published", "publishTime", time),
-    ("Expires", "expiryTime", time),
-    ("QoS", "qos", text),
-    ("Properties", "properties", text),
-    ("Size", "size", size),
-    ("Encoding", "encoding", text),
-    ("Value", "value", text),
+const FIELDS: &[Column<RetainedMessage>] = &[
+    ("Topic", |it| text(&it.name)),
+    ("Publisher", |it| text(&it.client_id)),
+    ("Published", |it| time(it.publish_time)),
+    ("Expires", |it| time(it.expiry_time)),
+    ("QoS", |it| text(&it.qos)),
+    ("Properties", |it| text(&it.properties)),
+    ("Size", |it| size(it.preview.size)),
+    ("Encoding", |it| text(&it.preview.encoding)),
+    ("Value", |it| text(&it.preview.value)),
 ];
 
 fn collection(namespace: &NamespaceName) -> Resource {
     Resource::namespace(namespace).at("mqttRetained")
 }
 
-async fn find(session: &Session, Named { namespace, name }: &Named) -> Result<Value> {
+async fn find(session: &Session, Named { namespace, name }: &Named) -> Result<RetainedMessage> {
     let resource = collection(namespace).with("filter", name).with("limit", 1);
-    let found = session.client.get::<Vec<Value>>(&resource).await?.pop().filter(|it| it["name"] == *name);
+    let found =
+        session.client.get::<Vec<RetainedMessage>>(&resource).await?.pop().filter(|it| it.name == *name);
     found.ok_or_else(|| {
         coded(Code::NOT_FOUND, format_args!("{name:?} has no retained message in {namespace}"))
     })
@@ -80,7 +82,7 @@ impl Verb {
             ),
             Self::Show(named) => {
                 let message = find(session, &named).await?;
-                out.show(&message, || details(&message, FIELDS))
+                out.show(&json!(message), || details(&message, FIELDS))
             }
             Self::Delete { named, consent } => {
                 find(session, &named).await?;

@@ -9,10 +9,11 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{text, time};
 use anyhow::Result;
+use geminga_api::schemas::{CompatibilityResult, SchemaInfo, SchemaList, SchemaUpload, UploadedSchema};
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::PathBuf;
 
 /// The size limit of a request body.
@@ -62,11 +63,11 @@ pub struct Definition {
     kind: String,
 }
 
-const COLUMNS: &[Column] = &[
-    ("VERSION", "version", text),
-    ("TYPE", "type", text),
-    ("CREATED", "timestamp", time),
-    ("PROPERTIES", "properties", text),
+const COLUMNS: &[Column<SchemaInfo>] = &[
+    ("VERSION", |it| text(&it.version)),
+    ("TYPE", |it| text(&it.kind)),
+    ("CREATED", |it| time(it.timestamp)),
+    ("PROPERTIES", |it| text(&it.properties)),
 ];
 
 impl Verb {
@@ -74,38 +75,41 @@ impl Verb {
         let Session { client, out } = session;
         match self {
             Self::List(Topic { topic }) => {
-                let all: Value = client.get(&Resource::schemas(&topic).at("schemas")).await?;
-                if all["getSchemaResponses"][0].is_null() {
+                let all: SchemaList = client.get(&Resource::schemas(&topic).at("schemas")).await?;
+                if all.get_schema_responses.is_empty() {
                     // Tells an unknown topic from one without a schema.
                     crate::partitions::partitions(client, &topic).await?;
                 }
-                out.list(&all["getSchemaResponses"], COLUMNS)
+                out.list(&all.get_schema_responses, COLUMNS)
             }
-            Self::Topics { namespace } => out.list(
-                &client.get(&Resource::namespace(&namespace).at("schemas")).await?,
-                &[("TOPIC", "", text)],
-            ),
+            Self::Topics { namespace } => {
+                out.names("TOPIC", client.get(&Resource::namespace(&namespace).at("schemas")).await?)
+            }
             Self::Get { name, version } => {
                 let latest = Resource::schemas(&name.topic).at("schema");
-                let schema: Value = client.get(&version.map_or(latest.clone(), |it| latest.at(it))).await?;
-                let shown =
-                    text(&schema[if schema["data"] == "" { "type" } else { "data" }]).replace('\t', "    ");
-                out.show(&schema, || shown.lines().map(escape).collect::<Vec<_>>().join("\n"))
+                let schema: SchemaInfo =
+                    client.get(&version.map_or(latest.clone(), |it| latest.at(it))).await?;
+                let shown = if schema.data.is_empty() {
+                    text(&schema.kind)
+                } else {
+                    schema.data.replace('\t', "    ")
+                };
+                out.show(&json!(schema), || shown.lines().map(escape).collect::<Vec<_>>().join("\n"))
             }
             Self::Upload(definition) => {
-                let stored = definition.post(session, "schema").await?;
-                let version = &stored["version"]["version"];
+                let stored: UploadedSchema = definition.post(session, "schema").await?;
+                let version = stored.version.version;
                 let topic = &definition.name.topic;
-                out.show(&stored["version"], || {
+                out.show(&stored.version, || {
                     escape(&format!("The schema is version {version} of {topic}.")).into()
                 })
             }
             Self::Check(definition) => {
-                let result = definition.post(session, "compatibility").await?;
-                if result["compatibility"] != true {
-                    return Err(coded(Code::INCOMPATIBLE_SCHEMA, text(&result["reason"])));
+                let result: CompatibilityResult = definition.post(session, "compatibility").await?;
+                if !result.compatibility {
+                    return Err(coded(Code::INCOMPATIBLE_SCHEMA, text(&result.reason)));
                 }
-                out.show(&result, || "The schema is compatible.".to_owned())
+                out.show(&json!(result), || "The schema is compatible.".to_owned())
             }
             Self::Delete { name, consent } => {
                 let resource = Resource::schemas(&name.topic).at("schema");
@@ -125,9 +129,13 @@ pub(super) fn read_definition(file: Option<&PathBuf>) -> Result<String> {
 }
 
 impl Definition {
-    async fn post(&self, session: &Session, operation: &str) -> Result<Value> {
+    async fn post<T: serde::de::DeserializeOwned>(&self, session: &Session, operation: &str) -> Result<T> {
         let definition = read_definition(self.file.as_ref())?;
-        let schema = json!({ "type": self.kind.to_uppercase().replace('-', "_"), "schema": definition });
+        let schema = SchemaUpload {
+            kind: self.kind.to_uppercase().replace('-', "_"),
+            schema: Some(definition),
+            properties: None,
+        };
         session
             .client
             .exchange(Method::POST, &Resource::schemas(&self.name.topic).at(operation), &schema)

@@ -2,15 +2,16 @@
 
 use crate::client::Client;
 use crate::error::coded;
-use crate::output::{Column, details, escape, items, note};
+use crate::output::{Column, details, escape, note};
 use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, text};
 use anyhow::Result;
+use geminga_api::users::SecretsStatus;
 use geminga_common::error::Code;
 use reqwest::{Method, StatusCode};
-use serde_json::Value;
+use serde_json::json;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
@@ -20,16 +21,15 @@ pub enum Verb {
     Encrypt,
 }
 
-const FIELDS: &[Column] = &[
-    ("Keys, the current one first", "keys", text),
-    ("Under the current key", "underCurrentKey", text),
-    ("Under older keys", "underOlderKeys", text),
-    ("Not encrypted", "unencrypted", text),
+const FIELDS: &[Column<SecretsStatus>] = &[
+    ("Keys, the current one first", |it| text(&it.keys)),
+    ("Under the current key", |it| text(&it.under_current_key)),
+    ("Under older keys", |it| text(&it.under_older_keys)),
+    ("Not encrypted", |it| text(&it.unencrypted)),
 ];
 
-fn unreadable(status: &Value) -> impl Iterator<Item = String> {
-    let names = items(&status["unreadable"]).iter().filter_map(Value::as_str);
-    names.map(|name| {
+fn unreadable(status: &SecretsStatus) -> impl Iterator<Item = String> {
+    status.unreadable.iter().map(|name| {
         format!("Cannot decrypt {}. Add its key to secrets_key_file, or set it again", escape(name))
     })
 }
@@ -37,14 +37,14 @@ fn unreadable(status: &Value) -> impl Iterator<Item = String> {
 impl Verb {
     pub(crate) async fn run(self, Session { client, out }: &Session) -> Result<()> {
         let resource = Resource::cluster("secrets");
-        let status: Value = match self {
+        let status: SecretsStatus = match self {
             Self::Status => client.get(&resource).await?,
             Self::Encrypt => client.exchange(Method::POST, &resource.at("encrypt"), &()).await?,
         };
-        out.show(&status, || {
+        out.show(&json!(status), || {
             [details(&status, FIELDS)].into_iter().chain(unreadable(&status)).collect::<Vec<_>>().join("\n")
         })?;
-        let missing = items(&status["unreadable"]).len();
+        let missing = status.unreadable.len();
         if matches!(self, Self::Encrypt) && missing > 0 {
             return Err(coded(
                 Code::CONFLICT,
@@ -58,6 +58,7 @@ impl Verb {
 /// Names each secret that the broker cannot decrypt, and returns their number.
 pub(crate) async fn report_unreadable(client: &Client) -> Result<u64> {
     // A broker of release 0.3 lacks the route, and has no encrypted secrets.
-    let status = unless(StatusCode::NOT_FOUND, client.get::<Value>(&Resource::cluster("secrets")).await)?;
+    let status =
+        unless(StatusCode::NOT_FOUND, client.get::<SecretsStatus>(&Resource::cluster("secrets")).await)?;
     Ok(status.iter().flat_map(unreadable).map(note).count() as u64)
 }

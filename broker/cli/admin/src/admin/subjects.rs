@@ -119,12 +119,11 @@ impl Verb {
         let Session { client, out } = session;
         let versions = |subject: &Subject| subject.below("subjects").at("versions");
         match self {
-            Self::List { namespace } => out.list(
-                &client.get(&Resource::registry(&namespace).at("subjects")).await?,
-                &[("SUBJECT", "", text)],
-            ),
+            Self::List { namespace } => {
+                out.names("SUBJECT", client.get(&Resource::registry(&namespace).at("subjects")).await?)
+            }
             Self::Versions(subject) => {
-                out.list(&client.get(&versions(&subject)).await?, &[("VERSION", "", text)])
+                out.list(&client.get::<Vec<_>>(&versions(&subject)).await?, &[("VERSION", u64::to_string)])
             }
             Self::Get { subject, version } => {
                 let version = version.map_or("latest".to_owned(), |it| it.to_string());

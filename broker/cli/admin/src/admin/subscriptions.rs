@@ -4,7 +4,7 @@ use super::operands::Subscription;
 use super::scope::{Scope as _, Topic};
 use super::{browse, cursor, stats};
 use crate::confirm::{Consent, Loss};
-use crate::output::{Column, items, table};
+use crate::output::{Column, table};
 use crate::partitions::{each, partitions};
 use crate::position::Position;
 use crate::refusal::unless;
@@ -12,9 +12,10 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{parse_duration, plural, text, time};
 use anyhow::Result;
+use geminga_api::DelayedMessages;
 use geminga_common::names::TopicName;
 use reqwest::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -152,12 +153,13 @@ async fn backlog(Session { client, .. }: &Session, name: &Subscription) -> Resul
 }
 
 async fn delayed(Session { client, out }: &Session, name: &Subscription, limit: usize) -> Result<()> {
-    const COLUMNS: &[Column] = &[("ID", "id", text), ("DELIVER AT", "deliverAt", time)];
+    const COLUMNS: &[Column<Delayed>] =
+        &[("ID", |it| text(&it.id)), ("DELIVER AT", |it| time(it.deliver_at))];
     let all = name.find(client).await?;
     let read = async |topic: &TopicName| {
         let resource =
             Resource::subscription(topic, &name.subscription).at("delayedMessages").with("limit", limit);
-        unless(StatusCode::NOT_FOUND, client.get::<Value>(&resource).await)
+        unless(StatusCode::NOT_FOUND, client.get::<DelayedMessages>(&resource).await)
     };
     let mut total = 0;
     let mut messages = Vec::new();
@@ -165,13 +167,21 @@ async fn delayed(Session { client, out }: &Session, name: &Subscription, limit: 
         all.iter().zip(each(&all, read).await?).filter_map(|(topic, page)| Some((topic, page?)))
     {
         let partition = topic.partition_index().map_or(-1, i64::from);
-        total += page["total"].as_u64().unwrap_or_default();
-        messages.extend(items(&page["messages"]).iter().map(|it| {
-            json!({ "id": format!("{}:{}:{partition}", it["ledgerId"], it["entryId"]), "deliverAt": it["deliverAt"] })
+        total += page.total;
+        messages.extend(page.messages.iter().map(|it| Delayed {
+            id: format!("{}:{}:{partition}", it.ledger_id, it.entry_id),
+            deliver_at: it.deliver_at,
         }));
     }
-    messages.sort_by_key(|message| message["deliverAt"].as_u64());
+    messages.sort_by_key(|message| message.deliver_at);
     messages.truncate(limit);
     let render = || format!("{}\n\n{} in all.", table(&messages, COLUMNS), plural(total, "delayed message"));
     out.show(&json!({ "total": total, "messages": messages }), render)
+}
+
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Delayed {
+    id: String,
+    deliver_at: u64,
 }

@@ -61,15 +61,14 @@ pub enum Verb {
     Quota(quotas::Verb),
 }
 
-const FIELDS: &[Column] = &[("Admin roles", "adminRoles", text), ("Clusters", "allowedClusters", text)];
+const FIELDS: &[Column<Value>] =
+    &[("Admin roles", |it| text(&it["adminRoles"])), ("Clusters", |it| text(&it["allowedClusters"]))];
 
 impl Verb {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
         let Session { client, out } = session;
         match &self {
-            Self::List => {
-                out.list(&client.get(&Resource::cluster("tenants")).await?, &[("TENANT", "", text)])
-            }
+            Self::List => out.names("TENANT", client.get(&Resource::cluster("tenants")).await?),
             Self::Get(Tenant { tenant }) => {
                 let record: Value = client.get(&Resource::tenant(tenant)).await?;
                 out.show(&record, || details(&record, FIELDS))

@@ -4,15 +4,15 @@ use super::scope::{Scope as _, Topic};
 use super::{browse, compaction, grants, policies, stats};
 use crate::client::Client;
 use crate::confirm::{Consent, Loss};
-use crate::output::{Column, items, note};
+use crate::output::{Column, note};
 use crate::partitions::{is_partitioned, partitions};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{backlog, plural, rate, size, text};
 use anyhow::Result;
+use geminga_api::{TopicPage, TopicSummary};
 use geminga_common::names::{NamespaceName, TopicName};
 use reqwest::Method;
-use serde_json::Value;
 
 /// The most topics that one request lists.
 const PAGE_MAX: usize = 100_000;
@@ -92,16 +92,16 @@ pub struct Destructive {
     consent: Consent,
 }
 
-const COLUMNS: &[Column] = &[
-    ("TOPIC", "name", text),
-    ("PARTITIONS", "partitions", |count| if *count == 0 { String::new() } else { text(count) }),
-    ("SUBSCRIPTIONS", "activity.subscriptions", text),
-    ("GROUPS", "activity.groups", text),
-    ("CONSUMERS", "activity.connectedConsumers", text),
-    ("IN", "activity.rateIn", rate),
-    ("OUT", "activity.rateOut", rate),
-    ("BACKLOG", "activity", backlog),
-    ("STORAGE", "activity.storageBytes", size),
+const COLUMNS: &[Column<TopicSummary>] = &[
+    ("TOPIC", |it| text(&it.name)),
+    ("PARTITIONS", |it| text((it.partitions > 0).then_some(it.partitions))),
+    ("SUBSCRIPTIONS", |it| text(it.activity.map(|it| it.subscriptions))),
+    ("GROUPS", |it| text(it.activity.map(|it| it.groups))),
+    ("CONSUMERS", |it| text(it.activity.map(|it| it.connected_consumers))),
+    ("IN", |it| rate(it.activity.map(|it| it.rate_in))),
+    ("OUT", |it| rate(it.activity.map(|it| it.rate_out))),
+    ("BACKLOG", |it| text(it.activity.map(|it| backlog(it.backlog_messages, it.backlog_is_estimate)))),
+    ("STORAGE", |it| size(it.activity.map(|it| it.storage_bytes))),
 ];
 
 impl Verb {
@@ -109,7 +109,7 @@ impl Verb {
         let Session { client, out } = session;
         match self {
             Self::List { namespace, search } => {
-                out.list(&list(client, &namespace, search.as_deref()).await?.into(), COLUMNS)
+                out.list(&list(client, &namespace, search.as_deref()).await?, COLUMNS)
             }
             Self::Create { name, partitions } => {
                 match partitions {
@@ -171,22 +171,17 @@ pub(super) async fn list(
     client: &Client,
     namespace: &NamespaceName,
     search: Option<&str>,
-) -> Result<Vec<Value>> {
+) -> Result<Vec<TopicSummary>> {
     let resource = Resource::namespace(namespace).at("topicList").with_optional("search", search);
     let mut topics = Vec::new();
     loop {
-        let mut page: Value =
+        let page: TopicPage =
             client.get(&resource.clone().with("limit", PAGE_MAX).with("offset", topics.len())).await?;
-        for broker in items(&page["unreachableBrokers"]) {
-            note(format_args!(
-                "Broker {} did not answer, so the figures of its topics are missing.",
-                text(broker)
-            ));
+        for broker in page.unreachable_brokers {
+            note(format_args!("Broker {broker} did not answer, so the figures of its topics are missing."));
         }
-        let is_last = items(&page["topics"]).len() < PAGE_MAX;
-        topics.extend(
-            page.get_mut("topics").and_then(Value::as_array_mut).into_iter().flat_map(std::mem::take),
-        );
+        let is_last = page.topics.len() < PAGE_MAX;
+        topics.extend(page.topics);
         if is_last {
             return Ok(topics);
         }

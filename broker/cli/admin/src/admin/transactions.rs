@@ -1,12 +1,15 @@
 //! `geminga admin transactions`.
 
-use crate::output::{Column, details, named_items, section};
+use crate::output::{Column, details, section};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{duration, parse_duration, text, time};
 use anyhow::Result;
+use geminga_api::transactions::{
+    TransactionInBufferStats, TransactionInPendingAckStats, TransactionMetadata,
+};
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -64,44 +67,34 @@ impl fmt::Display for Id {
     }
 }
 
-const COLUMNS: &[Column] = &[
-    ("TRANSACTION", "txnId", short_id),
-    ("STATUS", "status", text),
-    ("OWNER", "owner", text),
-    ("BEGAN", "openTimestamp", time),
-    ("TIMEOUT", "timeoutAt", timeout),
+const COLUMNS: &[Column<TransactionMetadata>] = &[
+    ("TRANSACTION", |it| short_id(&it.txn_id)),
+    ("STATUS", |it| text(&it.status)),
+    ("OWNER", |it| text(&it.owner)),
+    ("BEGAN", |it| time(it.open_timestamp)),
+    ("TIMEOUT", |it| timeout(it.timeout_at)),
 ];
-const FIELDS: &[Column] = &[
-    ("Status", "status", text),
-    ("Owner", "owner", text),
-    ("Began", "openTimestamp", time),
-    ("Timeout", "timeoutAt", timeout),
+const FIELDS: &[Column<TransactionMetadata>] = &[
+    ("Status", |it| text(&it.status)),
+    ("Owner", |it| text(&it.owner)),
+    ("Began", |it| time(it.open_timestamp)),
+    ("Timeout", |it| timeout(it.timeout_at)),
 ];
-const PUBLISHED: &[Column] = &[("PUBLISHES TO", "name", text), ("FIRST MESSAGE", "startPosition", text)];
-const ACKNOWLEDGED: &[Column] = &[
-    ("ACKNOWLEDGES ON", "topic", text),
-    ("SUBSCRIPTION", "name", text),
-    ("UP TO", "cumulativeAckPosition", text),
+const PUBLISHED: &[Column<(String, TransactionInBufferStats)>] =
+    &[("PUBLISHES TO", |(name, _)| text(name)), ("FIRST MESSAGE", |(_, it)| text(&it.start_position))];
+const ACKNOWLEDGED: &[Column<(String, String, TransactionInPendingAckStats)>] = &[
+    ("ACKNOWLEDGES ON", |(topic, ..)| text(topic)),
+    ("SUBSCRIPTION", |(_, name, _)| text(name)),
+    ("UP TO", |(.., it)| text(&it.cumulative_ack_position)),
 ];
 
-fn short_id(value: &Value) -> String {
-    Id::parse(&text(value)).map_or_else(|_| text(value), |id| id.to_string())
+fn short_id(id: &str) -> String {
+    Id::parse(id).map_or_else(|_| id.to_owned(), |id| id.to_string())
 }
 
 /// Despite its name, Pulsar's `timeoutAt` is a duration in milliseconds.
-fn timeout(value: &Value) -> String {
-    value.as_u64().map(Duration::from_millis).map(duration).unwrap_or_default()
-}
-
-fn subscriptions(by_topic: &Value) -> Vec<Value> {
-    let mut rows = Vec::new();
-    for (topic, subscriptions) in by_topic.as_object().into_iter().flatten() {
-        for mut row in named_items(subscriptions) {
-            row["topic"] = json!(topic);
-            rows.push(row);
-        }
-    }
-    rows
+fn timeout(ms: u64) -> String {
+    duration(Duration::from_millis(ms))
 }
 
 impl Verb {
@@ -109,18 +102,23 @@ impl Verb {
         match self {
             Self::List { older_than } => {
                 let resource = Resource::transactions("slowTransactions", "transactions".to_owned());
-                let all: BTreeMap<String, Value> =
+                let all: BTreeMap<String, TransactionMetadata> =
                     client.get(&resource.at(older_than.unwrap_or_default().as_millis())).await?;
                 let mut rows: Vec<_> = all.into_values().collect();
-                rows.sort_by_key(|row| row["openTimestamp"].as_u64());
-                out.list(&rows.into(), COLUMNS)
+                rows.sort_by_key(|row| row.open_timestamp);
+                out.list(&rows, COLUMNS)
             }
             Self::Show(Transaction { id }) => {
-                let record: Value = client.get(&id.resource("transactionMetadata")).await?;
-                out.show(&record, || {
-                    details(&record, FIELDS)
-                        + &section(&named_items(&record["producedPartitions"]), PUBLISHED)
-                        + &section(&subscriptions(&record["ackedPartitions"]), ACKNOWLEDGED)
+                let record: TransactionMetadata = client.get(&id.resource("transactionMetadata")).await?;
+                out.show(&json!(record), || {
+                    let fields = details(&record, FIELDS);
+                    let acknowledged =
+                        record.acked_partitions.into_iter().flat_map(|(topic, subscriptions)| {
+                            subscriptions.into_iter().map(move |(name, stats)| (topic.clone(), name, stats))
+                        });
+                    fields
+                        + &section(record.produced_partitions, PUBLISHED)
+                        + &section(acknowledged, ACKNOWLEDGED)
                 })
             }
             Self::Abort(Transaction { id }) => {

@@ -3,14 +3,17 @@
 use super::mosquitto_users;
 use super::operands::Tenant;
 use crate::input;
-use crate::output::{Column, items, named_items, table};
+use crate::output::{Column, table};
 use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{some_of, text, time};
 use anyhow::{Context as _, Result};
+use geminga_api::acls::PatternType;
+use geminga_api::users::{NewPassword, NewSecret, Revocation, RevokedToken, UserRights, UserSummary};
 use reqwest::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde_json::json;
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -97,21 +100,22 @@ impl Verb {
         let Session { client, out } = session;
         let (method, User { tenant: Tenant { tenant }, name }, password_file, outcome) = match self {
             Self::List(Tenant { tenant }) => {
-                let columns: &[Column] = &[
-                    ("NAME", "name", text),
-                    ("ROLE", "role", text),
-                    ("ADMINISTRATOR", "isAdministrator", text),
-                    ("ITERATIONS", "iterations", text),
-                    ("ACCESS KEYS", "accessKeys", text),
+                let columns: &[Column<UserSummary>] = &[
+                    ("NAME", |it| text(&it.name)),
+                    ("ROLE", |it| text(&it.role)),
+                    ("ADMINISTRATOR", |it| text(&it.is_administrator)),
+                    ("ITERATIONS", |it| text(&it.iterations)),
+                    ("ACCESS KEYS", |it| text(&it.access_keys)),
                 ];
-                return out.list(&client.get(&Resource::tenant(&tenant).at("users")).await?, columns);
+                return out
+                    .list(&client.get::<Vec<_>>(&Resource::tenant(&tenant).at("users")).await?, columns);
             }
             Self::ImportMosquitto { tenant, file } => {
                 return mosquitto_users::import(session, &tenant.tenant, &file).await;
             }
             Self::SetAccessKey { access_key: id, secret_file } => {
                 client
-                    .write(Method::PUT, &id.resource(), &json!({ "secret": read_secret(&secret_file)? }))
+                    .write(Method::PUT, &id.resource(), &NewSecret { secret: read_secret(&secret_file)? })
                     .await?;
                 return out.done(format_args!("Set the access key of {}.", id.resource().label));
             }
@@ -130,10 +134,18 @@ impl Verb {
         if method != Method::POST {
             // Release 0.3 lacks the route.
             let rights = unless(StatusCode::NOT_FOUND, client.get(&user.at("rights")).await)?;
-            remark = describe_rights(&rights.unwrap_or_default(), method == Method::DELETE);
+            remark = rights.map(|it| describe_rights(&it, method == Method::DELETE)).unwrap_or_default();
         }
         match password_file {
-            Some(path) => client.write(method, &user, &json!({ "password": read_secret(&path)? })).await?,
+            Some(path) => {
+                client
+                    .write(
+                        method,
+                        &user,
+                        &NewPassword { password: Some(read_secret(&path)?), mosquitto_hash: None },
+                    )
+                    .await?
+            }
             None => client.call(method, &user).await?,
         }
         out.done(format_args!("{outcome} {}.{remark}", user.label))
@@ -141,21 +153,24 @@ impl Verb {
 }
 
 /// Sentences about the rights that a name had before its user was created or deleted.
-fn describe_rights(rights: &Value, is_deleted: bool) -> String {
-    let mut sentences = match (rights["isAdministrator"] == true, is_deleted) {
+fn describe_rights(rights: &UserRights, is_deleted: bool) -> String {
+    let mut sentences = match (rights.is_administrator, is_deleted) {
         (false, _) => "",
         (true, false) => " It administers the tenant, whose administrators already included it.",
         (true, true) => " Its role and its name no longer administer the tenant.",
     }
     .to_owned();
     let mut rules = Vec::new();
-    for (namespace, acls) in rights["acls"].as_object().into_iter().flatten() {
-        rules.extend(items(acls).iter().map(|acl| {
-            let [operation, resource, name] =
-                ["operation", "resource", "name"].map(|field| text(&acl[field]));
-            let effect = if acl["deny"] == true { "deny " } else { "" };
-            let prefix = if acl["pattern"] == "prefixed" { " prefix" } else { "" };
-            format!("{effect}{operation} on {resource}{prefix} {name} in {namespace}")
+    for (namespace, acls) in &rights.acls {
+        rules.extend(acls.iter().map(|acl| {
+            let effect = if acl.deny { "deny " } else { "" };
+            let prefix = if acl.pattern == PatternType::Prefixed { " prefix" } else { "" };
+            format!(
+                "{effect}{} on {}{prefix} {} in {namespace}",
+                text(acl.operation),
+                text(acl.resource),
+                acl.name
+            )
         }));
     }
     if !rules.is_empty() {
@@ -188,16 +203,19 @@ impl TokenVerb {
         match self {
             Self::Revoke { file } => {
                 let id: String =
-                    client.exchange(Method::POST, &all, &json!({ "token": read_secret(&file)? })).await?;
+                    client.exchange(Method::POST, &all, &Revocation { token: read_secret(&file)? }).await?;
                 out.show(&json!({ "id": id }), || {
                     format!("Revoked the token. Its id is {}.", crate::output::escape(&id))
                 })
             }
             Self::Revoked => {
-                let tokens: Value = client.get(&all).await?;
-                let columns: &[Column] =
-                    &[("ID", "name", text), ("SUBJECT", "subject", text), ("EXPIRES", "expiresMs", time)];
-                out.show(&tokens, || table(&named_items(&tokens), columns))
+                let tokens: BTreeMap<String, RevokedToken> = client.get(&all).await?;
+                let columns: &[Column<(String, RevokedToken)>] = &[
+                    ("ID", |(name, _)| text(name)),
+                    ("SUBJECT", |(_, it)| text(&it.subject)),
+                    ("EXPIRES", |(_, it)| time(it.expires_ms)),
+                ];
+                out.show(&json!(tokens), || table(tokens, columns))
             }
             Self::Restore { id } => {
                 client.call(Method::DELETE, &all.named(&id)).await?;

@@ -13,7 +13,7 @@ use anyhow::Result;
 use geminga_broker_backup::image::{Manifest, ObjectStore};
 use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, TenantName};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::fs::DirBuilder;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -141,25 +141,37 @@ impl Source {
     }
 }
 
-const COLUMNS: &[Column] = &[
-    ("BACKUP", "id", text),
-    ("BEGAN", "began", time),
-    ("NAMESPACES", "namespaces", text),
-    ("TOPICS", "topics", text),
-    ("SIZE", "bytes", size),
-    ("COPIED", "copiedBytes", size),
+const COLUMNS: &[Column<Summary>] = &[
+    ("BACKUP", |it| text(&it.id)),
+    ("BEGAN", |it| time(it.began)),
+    ("NAMESPACES", |it| text(&it.namespaces)),
+    ("TOPICS", |it| text(&it.topics)),
+    ("SIZE", |it| size(it.bytes)),
+    ("COPIED", |it| size(it.copied_bytes)),
 ];
 
-fn describe(id: &str, it: &Manifest) -> Value {
-    json!({
-        "id": id,
-        "began": it.began_ms,
-        "cluster": it.cluster.name,
-        "namespaces": it.cluster.namespaces.len(),
-        "topics": it.topics,
-        "bytes": it.bytes,
-        "copiedBytes": it.copied_bytes,
-    })
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Summary {
+    id: String,
+    began: u64,
+    cluster: String,
+    namespaces: usize,
+    topics: u64,
+    bytes: u64,
+    copied_bytes: u64,
+}
+
+fn describe(id: &str, it: &Manifest) -> Summary {
+    Summary {
+        id: id.to_owned(),
+        began: it.began_ms,
+        cluster: it.cluster.name.clone(),
+        namespaces: it.cluster.namespaces.len(),
+        topics: it.topics,
+        bytes: it.bytes,
+        copied_bytes: it.copied_bytes,
+    }
 }
 
 impl Verb {
@@ -169,9 +181,9 @@ impl Verb {
                 let repository = place.create()?;
                 let backup = Backup::start(client, &repository, scope.text(), refer_to_offloaded).await?;
                 let (id, it) = backup.closing_ledgers(close_ledgers).run(keep).await?;
-                out.show(&describe(&id, &it), || {
-                    let all = size(&it.bytes.into());
-                    let copied = size(&it.copied_bytes.into());
+                out.show(&json!(describe(&id, &it)), || {
+                    let all = size(it.bytes);
+                    let copied = size(it.copied_bytes);
                     format!("Created backup {id}: {} with {all}; copied {copied}", plural(it.topics, "topic"))
                 })
             }
@@ -181,7 +193,7 @@ impl Verb {
                 for id in repository.backups().await? {
                     rows.push(describe(&id, &repository.manifest(&id).await?));
                 }
-                out.list(&rows.into(), COLUMNS)
+                out.list(&rows, COLUMNS)
             }
             Self::Verify { place, source } => {
                 let repository = place.open()?;

@@ -34,7 +34,7 @@ impl Share<'_> {
         let Tally { verb, total, done, progress } = self.tally;
         self.left.set(self.left.get() - bytes);
         done.set(done.get() + bytes);
-        let line = format!("{verb} {} of {}", size(&done.get().into()), size(&(*total).into()));
+        let line = format!("{verb} {} of {}", size(done.get()), size(total));
         progress.borrow_mut().update(done.get(), Some(*total), line);
     }
 

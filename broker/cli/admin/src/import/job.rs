@@ -15,11 +15,11 @@ use std::process::ExitCode;
 
 /// The exit status of an import that ran to its end, but in which an item failed.
 const INCOMPLETE: u8 = 3;
-const COLUMNS: &[Column] = &[
-    ("RESULT", "result", text),
-    ("RESOURCE", "resource", text),
-    ("ITEM", "item", text),
-    ("DETAIL", "detail", text),
+const COLUMNS: &[Column<Row>] = &[
+    ("RESULT", |it| text(&it.result)),
+    ("RESOURCE", |it| text(&it.resource)),
+    ("ITEM", |it| text(&it.item)),
+    ("DETAIL", |it| text(&it.detail)),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -146,8 +146,8 @@ impl<'c> Job<'c> {
         });
         out.show(&result, || {
             let shown = [Outcome::Copy, Outcome::Skip, Outcome::Fail].into_iter().flat_map(with);
-            let rows: Vec<_> = shown.map(|row| json!(row)).collect();
-            let table = if rows.is_empty() { String::new() } else { table(&rows, COLUMNS) + "\n\n" };
+            let rows: Vec<_> = shown.collect();
+            let table = if rows.is_empty() { String::new() } else { table(rows, COLUMNS) + "\n\n" };
             let (verb, end) =
                 if self.dry_run { ("to copy", " Nothing was changed.") } else { ("copied", "") };
             format!("{table}{copied} {verb}, {same} already there, {skipped} skipped, {failed} failed.{end}")

@@ -42,7 +42,7 @@ pub(super) async fn of_source(job: &Job<'_>, resource: &Resource) -> Result<Valu
 fn value_of(policy: &Policy, answer: &Value) -> Option<Value> {
     let mut value = policy.quota_type.map_or(answer, |kind| &answer[kind]).clone();
     if let Value::Array(list) = &mut value {
-        list.sort_by_key(text);
+        list.sort_by_key(|it| text(it));
     }
     let is_unset = match policy.name {
         "encryption-required" | "schema-validation" | "pause-on-ack-state" => value == false,

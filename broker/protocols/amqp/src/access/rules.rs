@@ -2,8 +2,8 @@
 
 use crate::error::{Exception, ReplyCode};
 use crate::topology::{Binding, Destination, Request};
+use geminga_api::acls::Operation::{self, Create, Read, Write};
 use geminga_broker_auth::Rules;
-use geminga_broker_catalog::acls::Operation::{self, Create, Read, Write};
 
 /// The permissions of one role.
 #[derive(PartialEq)]

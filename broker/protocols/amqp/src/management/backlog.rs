@@ -11,7 +11,7 @@ use crate::format::{is_death_header, last_death};
 use crate::queue::{Delivery, Outcome, QueueError, Receipt, Token};
 use crate::topology::QueueEntry;
 use bytes::Bytes;
-use geminga_broker_catalog::inventory::{Preview, QueueRedrive, QueuedMessage};
+use geminga_api::inventory::{Preview, QueueRedrive, QueuedMessage};
 use geminga_broker_gateway::Core;
 use serde_json::Value as Json;
 use std::sync::Arc;

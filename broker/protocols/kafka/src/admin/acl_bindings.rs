@@ -3,8 +3,8 @@
 use super::{TOPIC_RESOURCE, invalid_request};
 use crate::acl_operations;
 use crate::refusal::Refusal;
+use geminga_api::acls::{Acl, Operation, PatternType, ResourceType, WILDCARD};
 use geminga_broker_auth::check_role_name;
-use geminga_broker_catalog::acls::{Acl, Operation, PatternType, ResourceType, WILDCARD};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 

@@ -4,7 +4,7 @@ use super::acl_bindings::{binding, matches, matches_grant, parse};
 use super::{audited, check_count, cluster_admin, invalid_request};
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_catalog::acls::{Acl, Operation};
+use geminga_api::acls::{Acl, Operation};
 use geminga_broker_catalog::{AclSelection, NamespaceError, Policies};
 use geminga_broker_gateway::session::Admin;
 use geminga_common::names::NamespaceName;

@@ -7,9 +7,9 @@ use crate::configs::{Configs, Inherited, Kind, definition, items};
 use crate::context::Context;
 use crate::groups::ConfigChange;
 use crate::refusal::Refusal;
+use geminga_api::acls::Operation;
 use geminga_broker_auth::Permission;
 use geminga_broker_catalog::TopicRecord;
-use geminga_broker_catalog::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use kafka_protocol::messages::{

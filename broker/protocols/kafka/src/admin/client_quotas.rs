@@ -3,8 +3,8 @@
 use super::{audited, check_count, cluster_admin, invalid_request};
 use crate::context::Context;
 use crate::refusal::Refusal;
+use geminga_api::acls::Operation;
 use geminga_broker_catalog::Policies;
-use geminga_broker_catalog::acls::Operation;
 use geminga_broker_catalog::client_quotas::{ClientQuotas, QuotaEntity, Selector};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;

@@ -3,7 +3,7 @@
 use super::{BROKER_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE, cluster_admin};
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};

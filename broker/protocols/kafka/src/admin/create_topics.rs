@@ -7,8 +7,8 @@ use crate::catalog::{TopicInfo, topic_name};
 use crate::configs::Configs;
 use crate::context::Context;
 use crate::refusal::Refusal;
+use geminga_api::acls::Operation;
 use geminga_broker_auth::{Permission, Resource, TopicOperation};
-use geminga_broker_catalog::acls::Operation;
 use geminga_broker_catalog::{
     NamespaceError, PARTITIONS_MAX, PartitionedTopicMetadata, TopicDescription, TopicRecord,
 };

@@ -8,9 +8,9 @@ use crate::configs::{Configs, DEFINITIONS, Definition, Inherited, Kind, groups};
 use crate::context::Context;
 use crate::limits::{IDLE_TIMEOUT, frame_max};
 use crate::refusal::Refusal;
+use geminga_api::acls::Operation;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
 use geminga_broker_catalog::TopicRecord;
-use geminga_broker_catalog::acls::Operation;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,

@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::groups::ConfigChange;
 use crate::groups::state::limits::ID_BYTES_MAX;
 use crate::refusal::Refusal;
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use kafka_protocol::ResponseError;
 use std::collections::HashSet;
 

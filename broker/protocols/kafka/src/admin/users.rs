@@ -3,9 +3,10 @@
 use super::{ITEMS_MAX, audited, check_count, cluster_admin};
 use crate::context::Context;
 use crate::refusal::Refusal;
+use geminga_api::acls::Operation;
+use geminga_api::users::ScramMechanism;
 use geminga_broker_auth::{Permission, check_user_name, scram};
-use geminga_broker_catalog::acls::Operation;
-use geminga_broker_catalog::{Account, ScramCredential, ScramMechanism};
+use geminga_broker_catalog::{Account, ScramCredential};
 use kafka_protocol::ResponseError::{
     ClusterAuthorizationFailed, DuplicateResource, ResourceNotFound, UnacceptableCredential,
     UnsupportedSaslMechanism,

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::listeners::Entrance;
 use crate::nodes::Node;
 use crate::refusal::Refusal;
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;

@@ -4,7 +4,7 @@
 use crate::admin::cluster_admin;
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use geminga_broker_gateway::session::Admin;
 use geminga_common::names::TopicName;
 use kafka_protocol::ResponseError;

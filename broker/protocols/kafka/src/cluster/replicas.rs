@@ -8,7 +8,7 @@ use super::metadata::partition;
 use crate::admin::cluster_admin;
 use crate::context::Context;
 use crate::refusal::Refusal;
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,

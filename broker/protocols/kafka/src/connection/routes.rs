@@ -10,7 +10,7 @@ use crate::wire::messages::*;
 use crate::wire::{self, WireError};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use futures::future::{BoxFuture, try_join_all};
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 use std::collections::{BTreeMap, HashMap};

@@ -1,8 +1,8 @@
 //! The server's side of SASL PLAIN (RFC 4616), OAUTHBEARER (RFC 7628) and SCRAM (RFC 5802).
 
 use crate::context::Context;
+use geminga_api::users::ScramMechanism;
 use geminga_broker_auth::{Credentials, scram};
-use geminga_broker_catalog::ScramMechanism;
 use geminga_common::names::NamespaceName;
 
 /// The message that the server expects next.

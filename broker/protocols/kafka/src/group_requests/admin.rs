@@ -9,9 +9,10 @@ use crate::groups::state::classic::Classic;
 use crate::groups::state::consumer::Consumer;
 use crate::groups::state::group::Membership;
 use crate::groups::state::step::GroupResult;
+use geminga_api::acls::Operation;
+use geminga_api::groups::GroupState;
 use geminga_broker_auth::{Permission, TopicOperation};
-use geminga_broker_catalog::acls::Operation;
-use geminga_broker_gateway::groups::{Deletion, Detail, GroupQuery, GroupState};
+use geminga_broker_gateway::groups::{Deletion, Detail, GroupQuery};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup as ConsumerGroup, Member, TopicPartitions,

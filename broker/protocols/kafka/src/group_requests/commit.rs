@@ -10,7 +10,7 @@ use crate::groups::state::rows::OffsetRow;
 use crate::groups::state::step::{GroupResult, Sender};
 use crate::transaction_requests::verify_offset_commit;
 use bytes::Bytes;
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use geminga_broker_gateway::idle::Held;
 use geminga_common::ids::TransactionId;
 use kafka_protocol::ResponseError;

@@ -5,8 +5,8 @@ use crate::context::Context;
 use crate::groups::state::offsets::Offsets;
 use crate::groups::state::rows::OffsetRow;
 use crate::groups::state::step::{GroupResult, Sender};
+use geminga_api::acls::Operation;
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_catalog::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,

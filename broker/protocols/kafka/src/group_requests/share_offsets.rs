@@ -10,8 +10,8 @@ use crate::share::offsets::{self, Action};
 use crate::wire::messages::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ShareOffsets, SharedTopic,
 };
+use geminga_api::acls::Operation;
 use geminga_broker_auth::TopicOperation;
-use geminga_broker_catalog::acls::Operation;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic;
 use kafka_protocol::messages::alter_share_group_offsets_response::{

@@ -11,12 +11,11 @@ use crate::configs::Configs;
 use crate::configs::groups::GroupSettings;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
+use geminga_api::groups::{GroupStatus, OffsetChange, ResetTarget};
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_gateway::Core;
-use geminga_broker_gateway::groups::{
-    Deletion, GroupQuery, GroupSource, GroupStatus, OffsetChange, ResetPlan, ResetRefusal, ResetTarget,
-};
+use geminga_broker_gateway::groups::{Deletion, GroupQuery, GroupSource, ResetPlan, ResetRefusal};
 use geminga_broker_gateway::idle::Held;
 use geminga_broker_gateway::state_table::{Coordinator, Idle, StateTable};
 use geminga_broker_gateway::table::ShardRequest;

@@ -9,7 +9,7 @@ use super::{promotion, status, task};
 use crate::context::{Ports, Shared};
 use anyhow::Result;
 use futures::future::join;
-use geminga_broker_catalog::mirrors::{Mirror, MirrorStatus, Promotion};
+use geminga_api::mirrors::{Mirror, MirrorStatus, Promotion};
 use geminga_broker_catalog::{NamespaceError, RecordCache, decode, encode};
 use geminga_broker_gateway::mirrors::{MirrorCall, MirrorControl, MirrorError};
 use geminga_broker_gateway::topology::Membership;

@@ -3,9 +3,11 @@
 use crate::catalog::TopicInfo;
 use crate::context::{Ports, Shared};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use geminga_api::mirrors::{Mirror, MirrorTls};
+use geminga_api::users::ScramMechanism;
 use geminga_broker_auth::{Permission, Resource};
-use geminga_broker_catalog::mirrors::{Mirror, MirrorTls, TopicMirror};
-use geminga_broker_catalog::{ScramMechanism, Secret};
+use geminga_broker_catalog::Secret;
+use geminga_broker_catalog::mirrors::TopicMirror;
 use geminga_broker_gateway::Session;
 use geminga_broker_gateway::session::Admin;
 use geminga_broker_gateway::topology::Endpoint;

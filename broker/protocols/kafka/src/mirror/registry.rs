@@ -2,7 +2,7 @@
 
 use super::link::Link;
 use anyhow::{Context as _, Result, bail, ensure};
-use geminga_broker_catalog::mirrors::MirrorRegistry;
+use geminga_api::mirrors::MirrorRegistry;
 use geminga_broker_schema::subjects::{Compatibility, Format, Reference};
 use geminga_common::names::percent_encode;
 use geminga_common::retry::Backoff;

@@ -7,7 +7,7 @@ use super::source::Source;
 use super::topics::{Counterpart, counterpart};
 use crate::catalog::TopicInfo;
 use anyhow::Result;
-use geminga_broker_catalog::mirrors::{
+use geminga_api::mirrors::{
     MirrorItem, MirrorItemKind, MirrorSchemas, MirrorState, MirrorStatus, MirrorTopic,
 };
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::groups::state::limits::ID_BYTES_MAX;
 use crate::share::queue::are_valid;
 use crate::wire::messages::{CLOSING_EPOCH, ShareFetchRequest};
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use geminga_common::names::SubscriptionName;
 use kafka_protocol::ResponseError;
 use std::collections::HashMap;

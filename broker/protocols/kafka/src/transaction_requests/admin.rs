@@ -3,8 +3,8 @@
 use super::producers::{coordinator_for, overrides_owner};
 use crate::context::Context;
 use crate::transactions::producer::{Producer, State};
+use geminga_api::acls::{Operation, ResourceType};
 use geminga_broker_auth::{NamespaceOperation, Permission};
-use geminga_broker_catalog::acls::{Operation, ResourceType};
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_gateway::session::Logs;
 use geminga_broker_rules::TopicError;

@@ -8,7 +8,7 @@ use crate::packet::Ack;
 use crate::packet::encode::{self, Envelope, PublishEncoder};
 use crate::reason::Reason;
 use crate::state::{Flight, Need};
-use geminga_broker_catalog::acls::Operation;
+use geminga_api::acls::Operation;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -7,8 +7,8 @@ use crate::packet::encode::PublishEncoder;
 use crate::reason::Reason;
 use crate::shard::{STATISTICS_INTERVAL, Shards, Statistics};
 use crate::state::envelope;
+use geminga_api::acls::Operation;
 use geminga_broker_auth::mqtt_filter::matches;
-use geminga_broker_catalog::acls::Operation;
 use std::convert::Infallible;
 use tokio::time::timeout;
 

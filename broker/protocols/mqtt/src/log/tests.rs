@@ -10,8 +10,8 @@ use geminga_broker_gateway::table::ShardId;
 use geminga_broker_gateway::{AdminRequest, TopicHandle};
 use geminga_broker_node::Node;
 use geminga_broker_node::testing::{Plugins, Snapshot, TestCluster, TestNode, topic};
-use geminga_broker_rules::format::EntryFormats;
 use geminga_broker_rules::Config;
+use geminga_broker_rules::format::EntryFormats;
 use geminga_common::names::{NamespaceName, TopicName};
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 use crate::log::topic_of;
 use crate::packet::split_shared;
 use crate::reason::Reason;
+use geminga_api::acls::{Operation, ResourceType};
 use geminga_broker_auth::{Permission, Principal, Resource, Rules, TopicOperation, user_of_role};
-use geminga_broker_catalog::acls::{Operation, ResourceType};
 use geminga_broker_gateway::Session;
 use geminga_common::names::{NamespaceName, SubscriptionName};
 use parking_lot::Mutex;

@@ -11,9 +11,9 @@ use crate::message::Message;
 use crate::packet::Ack;
 use crate::packet::encode::Envelope;
 use crate::reason::Reason;
+use geminga_api::acls::Operation;
+use geminga_api::inventory::MqttSession;
 use geminga_broker_auth::Rules;
-use geminga_broker_catalog::acls::Operation;
-use geminga_broker_catalog::inventory::MqttSession;
 use std::sync::Arc;
 use tokio::sync::{Notify, SetOnce};
 

@@ -8,7 +8,7 @@ use super::trie::Trie;
 use crate::log::Stored;
 use crate::packet::split_shared;
 use crate::reason::Reason;
-use geminga_broker_catalog::inventory::MqttSession;
+use geminga_api::inventory::MqttSession;
 use geminga_broker_gateway::inventory::Page;
 use roaring::RoaringTreemap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -11,8 +11,7 @@
 //! fields follow, each after its length (4). A field is a name and a value, after their lengths (2 and 4).
 
 use super::error::{Refusal, ResponseCode, Result};
-use bytes::BytesMut;
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Display, Write as _};

@@ -10,10 +10,10 @@ use super::payload;
 use super::rows::{ClassicRow, GroupRow, Subscription};
 use super::step::{GroupResult, Reply, Sender, Step, Ticket, millis};
 use bytes::Bytes;
-use geminga_broker_gateway::groups::GroupState;
+use geminga_api::groups::GroupState;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// The first rebalance of an empty group waits until no member has joined for this time.
@@ -64,7 +64,7 @@ pub(crate) struct Classic {
     pub(crate) row: GroupRow,
     pub(crate) members: Members,
     /// The ids from `MEMBER_ID_REQUIRED` that have not joined yet, with their expiry. They are not stored.
-    pub(super) reserved: BTreeMap<String, Mono>,
+    pub(super) reserved: HashMap<String, Mono>,
     phase: Phase,
 }
 

@@ -10,7 +10,7 @@ use super::consumer_member::{JOIN_EPOCH, Member, STATIC_LEAVE_EPOCH};
 use super::limits::{MEMBERS_MAX, PARTITIONS_MAX, TOPICS_MAX};
 use super::rows::{ClassicRow, Epochs, GroupRow, Identity, Settings};
 use super::step::{GroupResult, Sender, Step};
-use geminga_broker_gateway::groups::GroupState;
+use geminga_api::groups::GroupState;
 use kafka_protocol::ResponseError;
 use prost::Message as _;
 use std::collections::BTreeMap;

@@ -10,7 +10,8 @@ use super::rows::{self, ClassicRow, ConfigsRow, GroupRow, Key, MemberProbe, Name
 use super::step::{GroupResult, Sender, Step, Ticket};
 use crate::configs::Configs;
 use crate::configs::groups::{GroupSettings, MemberTimes};
-use geminga_broker_gateway::groups::{Deletion, GroupState};
+use geminga_api::groups::GroupState;
+use geminga_broker_gateway::groups::Deletion;
 use geminga_broker_topic::table::Rows;
 use geminga_common::clock::Mono;
 use geminga_common::ids::TransactionId;

@@ -13,7 +13,7 @@ use super::consumer_member::{JOIN_EPOCH, Member};
 use super::payload::{self, NamedPartitions};
 use super::rows::{ClassicRow, GroupRow, Settings, Subscription};
 use super::step::{GroupResult, Reply, Sender, Step, millis};
-use geminga_broker_gateway::groups::GroupState;
+use geminga_api::groups::GroupState;
 use geminga_common::clock::Mono;
 use kafka_protocol::ResponseError;
 use std::collections::{BTreeSet, HashMap};

@@ -17,7 +17,7 @@ use crate::log::types::{Hold, LogError};
 use bytes::Bytes;
 use geminga_broker_gateway::table::{RowChange, Rows};
 use prost::Message as _;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
 const VERSION: u8 = 1;
 const CHECKPOINT_KEY: u8 = b'c';
@@ -55,8 +55,8 @@ pub(super) struct State {
     /// The producer and sequence of each append in progress.
     in_progress: HashSet<(u64, u64)>,
     /// The highest epoch of each shard among the appends since the load.
-    epochs: BTreeMap<u32, u64>,
-    holds: BTreeMap<u32, ShardHold>,
+    epochs: HashMap<u32, u64>,
+    holds: HashMap<u32, ShardHold>,
     /// All entries below this index are applied.
     pub(super) applied: u64,
     /// The value of `applied` in the latest checkpoint.

@@ -2,7 +2,7 @@
 
 use super::harness::{Harness, join, rejoin, sender};
 use crate::groups::state::classic::Join;
-use geminga_broker_gateway::groups::GroupState;
+use geminga_api::groups::GroupState;
 use kafka_protocol::ResponseError::*;
 
 /// A stable group in generation 1, with the leader `a` and the follower `b`.

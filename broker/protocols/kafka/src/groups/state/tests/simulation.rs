@@ -6,7 +6,7 @@ use crate::groups::state::assignor::{Partitions, Topics, union};
 use crate::groups::state::classic::Join;
 use crate::groups::state::consumer::Heartbeat;
 use crate::groups::state::step::Ticket;
-use geminga_broker_gateway::groups::GroupState;
+use geminga_api::groups::GroupState;
 use geminga_common::rng::Rng;
 use kafka_protocol::ResponseError;
 use std::collections::BTreeMap;

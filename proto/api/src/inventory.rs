@@ -3,6 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
 /// An MQTT session.
@@ -24,7 +25,7 @@ pub struct MqttSession {
 }
 
 /// A retained MQTT message.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RetainedMessage {
     /// The topic name.
@@ -45,12 +46,12 @@ pub struct RetainedMessage {
 }
 
 /// The start of a payload.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Preview {
     /// Up to 16 KiB of the payload.
     pub value: String,
     /// `text`, or `base64` if the payload is not UTF-8.
-    pub encoding: &'static str,
+    pub encoding: String,
     /// The size of the whole payload in bytes.
     pub size: usize,
     /// Whether `value` was cut.
@@ -66,12 +67,12 @@ impl Preview {
             Ok(text) => (text[..text.floor_char_boundary(length)].to_owned(), "text"),
             Err(_) => (BASE64_STANDARD.encode(&payload[..length]), "base64"),
         };
-        Self { value, encoding, size: payload.len(), truncated: length < payload.len() }
+        Self { value, encoding: encoding.to_owned(), size: payload.len(), truncated: length < payload.len() }
     }
 }
 
 /// A message that waits in an AMQP queue.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QueuedMessage {
     /// The exchange to which it was published.
@@ -155,4 +156,91 @@ pub struct AmqpBinding {
     pub routing_key: String,
     /// The arguments of the binding, as text.
     pub arguments: BTreeMap<String, String>,
+}
+
+/// The declaration of a queue. That of an existing queue must be the same.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewQueue {
+    #[serde(default = "yes")]
+    pub durable: bool,
+    #[serde(default)]
+    pub auto_delete: bool,
+    /// For example `x-message-ttl` or `x-dead-letter-exchange`.
+    #[serde(default)]
+    pub arguments: Map<String, Value>,
+}
+
+/// The declaration of an exchange. That of an existing exchange must be the same.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewExchange {
+    /// For example `direct`, `fanout`, `topic` or `headers`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    #[serde(default = "yes")]
+    pub durable: bool,
+    #[serde(default)]
+    pub auto_delete: bool,
+    #[serde(default)]
+    pub arguments: Map<String, Value>,
+}
+
+/// A binding of a queue or an exchange to the exchange `source`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewBinding {
+    pub source: String,
+    pub destination: String,
+    #[serde(default)]
+    pub to_exchange: bool,
+    #[serde(default)]
+    pub routing_key: String,
+    #[serde(default)]
+    pub arguments: Map<String, Value>,
+}
+
+/// A redrive of the messages that are ready now. It ends after about 10 seconds.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct QueueRedriveRequest {
+    /// The queue that gets all messages. Default: for each, the queue that has dead-lettered it.
+    pub to: Option<String>,
+    /// The most messages to examine. One request examines at most 100000.
+    pub limit: Option<u64>,
+    /// Count the messages for each destination, and change nothing.
+    pub dry_run: bool,
+}
+
+fn yes() -> bool {
+    true
+}
+
+/// An item of a list that is paged by name.
+pub trait Listed: Serialize + serde::de::DeserializeOwned {
+    fn name(&self) -> &str;
+}
+
+impl Listed for MqttSession {
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl Listed for RetainedMessage {
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl Listed for AmqpQueue {
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl Listed for AmqpExchange {
+    fn name(&self) -> &str {
+        &self.name
+    }
 }

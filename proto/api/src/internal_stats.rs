@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 /// Ledgers and cursors of a topic.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs)]
 pub struct InternalStats {
     pub entries_added_counter: u64,
     pub number_of_entries: u64,
@@ -36,7 +35,6 @@ pub struct InternalStats {
 /// A ledger of a topic.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs)]
 pub struct LedgerStats {
     pub ledger_id: u64,
     pub entries: u64,
@@ -50,7 +48,6 @@ pub struct LedgerStats {
 /// The ledger that topic compaction wrote. Its numbers are all −1 while there is none.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs)]
 pub struct CompactedLedger {
     pub ledger_id: i64,
     pub entries: i64,
@@ -68,7 +65,6 @@ impl Default for CompactedLedger {
 /// A cursor of a topic. `cursor_ledger` is −1: the cursors of a bundle share one log.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs)]
 pub struct CursorStats {
     pub mark_delete_position: String,
     pub read_position: String,

@@ -1,18 +1,4 @@
-//! JSON bodies of the admin REST API that both the broker and the CLI use.
-
-mod arguments;
-mod browse;
-mod diagnosis;
-mod internal_stats;
-mod overview;
-
-pub use arguments::parse_argument;
-pub use browse::{
-    BrowsedMessage, MessagePage, REDRIVE_SUBSCRIPTION, RedriveRequest, RedriveResult, ValueEncoding,
-};
-pub use diagnosis::{Diagnosis, Finding, Severity};
-pub use internal_stats::{CompactedLedger, CursorStats, InternalStats, LedgerStats};
-pub use overview::{Activity, BrokerOverview, ClusterOverview, TopicPage, TopicSummary};
+//! Small bodies that several routes share, and those of topics.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -97,4 +83,43 @@ pub struct OffloadProgress {
     pub status: OperationState,
     /// Why uploads are delayed, if they are.
     pub wait_reason: Option<String>,
+}
+
+/// A subscription's delayed messages.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct DelayedMessages {
+    /// How many there are in all.
+    pub total: u64,
+    /// Those that are due first, in the order of delivery.
+    pub messages: Vec<DelayedMessage>,
+}
+
+/// A delayed message.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DelayedMessage {
+    pub ledger_id: u64,
+    pub entry_id: u64,
+    /// The delivery time, in milliseconds since 1970.
+    pub deliver_at: u64,
+}
+
+/// The state of the latest compaction since the topic was loaded.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CompactionStatus {
+    pub last_error: String,
+    pub status: OperationState,
+}
+
+/// A number of messages. Each chunk of a chunked message counts as one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, Deserialize, schemars::JsonSchema)]
+pub struct MessageCount {
+    /// The number of messages.
+    pub messages: u64,
+    /// The number of entries that hold them.
+    pub entries: u64,
+    /// If false, both numbers are lower bounds: the backlog has more than 1000 gaps or partly acknowledged
+    /// batches, or a filter and more than 10000 entries; or some messages are only in the compacted view.
+    pub exact: bool,
 }

@@ -4,9 +4,9 @@ use super::stats::{
     ConsumerStats, ExtendedStats, PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats,
 };
 
-impl TopicStats {
+impl<M> TopicStats<M> {
     /// Adds a partition's stats to those of the whole topic.
-    pub(super) fn add(&mut self, part: &TopicStats) {
+    pub fn add(&mut self, part: &Self) {
         self.msg_rate_in += part.msg_rate_in;
         self.msg_throughput_in += part.msg_throughput_in;
         self.msg_rate_out += part.msg_rate_out;
@@ -37,7 +37,6 @@ impl TopicStats {
         if self.offload_wait_reason.is_none() {
             self.offload_wait_reason.clone_from(&part.offload_wait_reason);
         }
-        self.offload_releases_waiting += part.offload_releases_waiting;
         self.publish_rate_limited_times += part.publish_rate_limited_times;
         self.earliest_msg_publish_time_in_backlogs =
             earliest(self.earliest_msg_publish_time_in_backlogs, part.earliest_msg_publish_time_in_backlogs);
