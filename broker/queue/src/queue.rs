@@ -319,6 +319,14 @@ impl<S: Sink> Queue<S> {
         true
     }
 
+    /// Applies a credit or a settlement. One for a delivery that has ended is ignored.
+    pub fn apply(&mut self, feedback: Feedback) {
+        match feedback {
+            Feedback::Credit(consumer, messages, bytes) => self.consumers.credit(consumer, messages, bytes),
+            Feedback::Settle(index, claim, outcome) => _ = self.settle(index, claim, outcome),
+        }
+    }
+
     fn fail(&mut self, index: u64, it: Tracked, retry_ms: Option<u64>) {
         self.changes.failed.push(index);
         let state = match self.policy.max_deliveries {

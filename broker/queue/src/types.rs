@@ -281,3 +281,12 @@ impl<S: Sink + ?Sized> Sink for Box<S> {
         S::end(self, stats, read_error);
     }
 }
+
+/// What a client reports about its deliveries. See [`super::Queue::apply`].
+#[derive(Clone, Copy)]
+pub enum Feedback {
+    /// Lets a consumer take this many more messages and bytes.
+    Credit(ConsumerId, u32, i64),
+    /// Ends the delivery of the message with this index.
+    Settle(u64, Claim, Outcome),
+}

@@ -12,7 +12,7 @@ use crate::subscriptions::work::address::Address;
 use crate::subscriptions::work::close_matching;
 use geminga_broker_catalog::reserved::LEASE_CONSUMER;
 use geminga_broker_dispatch::{ConsumerKey, SubscriptionType};
-use geminga_broker_queue::Stats;
+use geminga_broker_queue::{Feedback, Stats};
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_common::names::SubscriptionName;
 use std::sync::Arc;
@@ -67,6 +67,11 @@ impl WorkQueue {
     /// Runs a request on the topic's task. Messages are delivered afterwards, in the same turn.
     pub fn run(&self, request: impl FnOnce(&mut Work) + Send + 'static) {
         self.address.run(request);
+    }
+
+    /// Passes credits and settlements to the engine.
+    pub fn apply(&self, batch: Vec<Feedback>) {
+        self.run(|work| batch.into_iter().for_each(|feedback| work.queue.apply(feedback)));
     }
 
     /// Like [`Self::run`], with an answer.

@@ -7,8 +7,8 @@ use geminga_broker_rules::quota::Arrival;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Sends a message with its payload, which is empty for most kinds. It never waits.
-pub(crate) type Sink<T> = Arc<dyn Fn(T, Bytes) + Send + Sync>;
+/// Sends a notice with its payload, which is empty for most kinds. It never waits.
+pub(crate) type Notices = Arc<dyn Fn(Notice, Bytes) + Send + Sync>;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Call {

@@ -1,6 +1,6 @@
 //! Translates between the commands of links and the work-queue engine.
 
-use crate::queue::link::{Command, Delivered, Notice, Sink};
+use crate::queue::link::{Delivered, Notice, Notices};
 use crate::queue::owner::ttls::Ttls;
 use crate::queue::types::{Outcome, Overflow, QueueError, Settings, Stats};
 use bytes::Bytes;
@@ -41,9 +41,20 @@ pub(super) fn counts(stats: &work::Stats) -> Stats {
     Stats { ready: stats.ready, unacked: stats.held, consumers: stats.consumers, ..Stats::default() }
 }
 
+pub(super) fn settlement(link: u64, index: u64, outcome: Outcome) -> work::Feedback {
+    let outcome = match outcome {
+        Outcome::Ack => work::Outcome::Ack,
+        Outcome::Reject => work::Outcome::Reject,
+        Outcome::Requeue => work::Outcome::Release(None),
+        Outcome::Unsent => work::Outcome::Unsent,
+        Outcome::Interrupted => work::Outcome::Interrupted,
+    };
+    work::Feedback::Settle(index, Claim::Holder(link), outcome)
+}
+
 /// A consumer, or a `get`.
 pub(super) struct Outlet {
-    pub(super) notices: Sink<Notice>,
+    pub(super) notices: Notices,
     pub(super) id: u64,
     pub(super) shows_count: bool,
     pub(super) is_get: bool,
@@ -74,26 +85,6 @@ impl work::Sink for Outlet {
         let answer =
             read_error.map_or(Ok((counts(stats), delivered)), |it| Err(QueueError::Refused(it.to_owned())));
         (self.notices)(Notice::Answer(self.id, answer), payload.unwrap_or_default());
-    }
-}
-
-/// Applies a credit or a settlement.
-pub(super) fn apply(engine: &mut Engine, link: u64, command: &Command) {
-    match *command {
-        Command::Credit { consumer, messages, bytes } => {
-            engine.consumers.credit((link, consumer), messages, bytes)
-        }
-        Command::Settle(index, outcome) => {
-            let outcome = match outcome {
-                Outcome::Ack => work::Outcome::Ack,
-                Outcome::Reject => work::Outcome::Reject,
-                Outcome::Requeue => work::Outcome::Release(None),
-                Outcome::Unsent => work::Outcome::Unsent,
-                Outcome::Interrupted => work::Outcome::Interrupted,
-            };
-            engine.settle(index, Claim::Holder(link), outcome);
-        }
-        _ => {}
     }
 }
 

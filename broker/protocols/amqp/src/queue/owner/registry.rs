@@ -9,7 +9,7 @@ use super::transient::Transient;
 use super::ttls::Ttls;
 use super::writer::Writer;
 use super::{engine, stream};
-use crate::queue::link::{Command, Notice, Open, Sink};
+use crate::queue::link::{Command, Notice, Notices, Open};
 use crate::queue::protocol::Protocol;
 use crate::queue::types::{QueueError, QueueSpec};
 use bytes::Bytes;
@@ -46,7 +46,7 @@ impl Owners {
     }
 
     /// The end of a link cancels its consumers and requeues its messages.
-    fn attach(self: &Arc<Self>, spec: &QueueSpec, notices: Sink<Notice>) -> Sender<WithBody<Command>> {
+    fn attach(self: &Arc<Self>, spec: &QueueSpec, notices: Notices) -> Sender<WithBody<Command>> {
         let link = self.core.next_id();
         let mut running = self.running.lock();
         let inputs = running.entry(spec.id).or_insert_with(|| {

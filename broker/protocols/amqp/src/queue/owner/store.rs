@@ -3,7 +3,6 @@
 use super::engine;
 use super::transient::Transient;
 use super::ttls::Ttls;
-use crate::queue::link::Command;
 use crate::queue::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use geminga_broker_gateway::session::SharedLog;
@@ -11,7 +10,7 @@ use geminga_broker_gateway::table::Rows;
 use geminga_broker_gateway::{
     Core, DerivedState, Engine, LogReader, QueueEvent, Session, SubscriptionHandle, WorkQueue,
 };
-use geminga_broker_queue::Stats;
+use geminga_broker_queue::{Feedback, Stats};
 use geminga_broker_rules::TopicError;
 use geminga_common::clock::Clock;
 use std::sync::Arc;
@@ -57,8 +56,8 @@ pub(super) struct Durable {
     is_own_topic: bool,
     /// Whether this load has created the topic.
     pub(super) is_new: bool,
-    /// The credits and settlements for the next batch, with their links.
-    commands: Vec<(u64, Command)>,
+    /// The credits and settlements for the next batch.
+    feedback: Vec<Feedback>,
 }
 
 impl Durable {
@@ -74,15 +73,12 @@ impl Durable {
         let cursor = log.cursor(&spec.subscription).await?;
         let reader = log.reader().await?;
         let work = cursor.consume(engine::config(&spec.settings, &ttls, events)).await?;
-        Ok((log, Self { work, cursor, reader, is_own_topic, is_new, commands: Vec::new() }, ttls))
+        Ok((log, Self { work, cursor, reader, is_own_topic, is_new, feedback: Vec::new() }, ttls))
     }
 
     fn flush(&mut self) -> &WorkQueue {
-        if !self.commands.is_empty() {
-            let commands = std::mem::take(&mut self.commands);
-            self.work.run(move |work| {
-                commands.iter().for_each(|(link, it)| engine::apply(&mut work.queue, *link, it))
-            });
+        if !self.feedback.is_empty() {
+            self.work.apply(std::mem::take(&mut self.feedback));
         }
         &self.work
     }
@@ -103,10 +99,10 @@ impl Store {
         if let Self::Durable(it) = self { Some(it) } else { None }
     }
 
-    pub(super) fn apply(&mut self, link: u64, command: Command) {
+    pub(super) fn apply(&mut self, feedback: Feedback) {
         match self {
-            Self::Durable(it) => it.commands.push((link, command)),
-            Self::Transient(it) => engine::apply(&mut it.engine, link, &command),
+            Self::Durable(it) => it.feedback.push(feedback),
+            Self::Transient(it) => it.engine.apply(feedback),
         }
     }
 

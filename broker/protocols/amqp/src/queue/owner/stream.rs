@@ -7,7 +7,7 @@ use super::task::{Idle, Input, Links, MAINTENANCE_INTERVAL};
 use super::traffic::Traffic;
 use super::writer::{Publish, Writer};
 use crate::entry::split;
-use crate::queue::link::{Call, Command, Delivered, Notice, Sink};
+use crate::queue::link::{Call, Command, Delivered, Notice, Notices};
 use crate::queue::protocol::Protocol;
 use crate::queue::types::{ConsumerOptions, Outcome, QueueError, QueueSpec, Start, Stats};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use geminga_broker_gateway::{Core, LogQuery, LogReader};
 use geminga_broker_queue::ConsumerId;
 use geminga_broker_rpc::mailbox::Mailbox;
 use geminga_common::clock::Mono;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -40,7 +40,7 @@ struct Stream<'a> {
     writer: &'a Writer,
     links: &'a mut Links,
     /// Dropping a sender ends its follower.
-    consumers: BTreeMap<ConsumerId, watch::Sender<Credit>>,
+    consumers: HashMap<ConsumerId, watch::Sender<Credit>>,
     followers: FuturesUnordered<BoxFuture<'a, Result<(), QueueError>>>,
     traffic: Traffic,
 }
@@ -144,7 +144,7 @@ impl Stream<'_> {
         Ok(())
     }
 
-    async fn call(&mut self, key: ConsumerId, call: Call, notices: Sink<Notice>) -> Result<(), QueueError> {
+    async fn call(&mut self, key: ConsumerId, call: Call, notices: Notices) -> Result<(), QueueError> {
         let stats = self.stats().await?;
         let answer = |result: Result<_, _>| {
             notices(Notice::Answer(key.1, result.map(|first| (stats, first))), Bytes::new())
@@ -211,7 +211,7 @@ struct Follower<'a> {
     next: u64,
     credit: watch::Receiver<Credit>,
     used: Credit,
-    notices: Sink<Notice>,
+    notices: Notices,
     id: u64,
     delivered: Arc<AtomicU64>,
 }

@@ -8,7 +8,7 @@ use super::traffic::Traffic;
 use super::ttls::Ttls;
 use super::writer::{Publish, Writer};
 use crate::entry::Message;
-use crate::queue::link::{Call, Command, Notice, Sink};
+use crate::queue::link::{Call, Command, Notice, Notices};
 use crate::queue::protocol::Protocol;
 use crate::queue::types::{ConsumerOptions, DeleteIf, Outcome, Overflow, QueueError, QueueSpec, Settings};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use futures::future::OptionFuture;
 use geminga_broker_gateway::home::Home;
 use geminga_broker_gateway::slow_store::EXTENDED_MAX;
 use geminga_broker_gateway::{Core, QueueEvent};
-use geminga_broker_queue::{ConsumerId, DeathReason, Demand, Stats};
+use geminga_broker_queue::{ConsumerId, DeathReason, Demand, Feedback, Stats};
 use geminga_broker_rpc::mailbox::Mailbox;
 use geminga_broker_rules::stored_message::StoredMessage;
 use geminga_common::clock::Mono;
@@ -42,17 +42,17 @@ struct Deletion {
 /// How long a queue that seems idle waits for its appends, and one that is due for its dead letters.
 const FLUSH_WAIT: Duration = Duration::from_millis(100);
 
-pub(super) type Links = BTreeMap<u64, Sink<Notice>>;
+pub(super) type Links = BTreeMap<u64, Notices>;
 
 /// Each names its link.
 pub(super) enum Input {
-    Attach(u64, Sink<Notice>),
+    Attach(u64, Notices),
     Command(u64, Command, Bytes),
     Detach(u64),
 }
 
 impl Input {
-    pub(super) fn attached(&self) -> Option<(u64, Sink<Notice>)> {
+    pub(super) fn attached(&self) -> Option<(u64, Notices)> {
         if let Self::Attach(link, notices) = self { Some((*link, notices.clone())) } else { None }
     }
 }
@@ -312,9 +312,12 @@ impl<'a> Task<'a> {
                         .await?
                     }
                     Command::Call(id, call) => Box::pin(self.call((link, id), call, notices.clone())).await?,
-                    Command::Credit { .. } | Command::Settle(..) => {
-                        self.traffic.acked += u64::from(matches!(command, Command::Settle(_, Outcome::Ack)));
-                        self.store.apply(link, command);
+                    Command::Credit { consumer, messages, bytes } => {
+                        self.store.apply(Feedback::Credit((link, consumer), messages, bytes))
+                    }
+                    Command::Settle(index, outcome) => {
+                        self.traffic.acked += u64::from(matches!(outcome, Outcome::Ack));
+                        self.store.apply(engine::settlement(link, index, outcome));
                     }
                     Command::Cancel(consumer) => {
                         self.remove_consumers(move |id| id == (link, consumer), Duration::ZERO);
@@ -385,7 +388,7 @@ impl<'a> Task<'a> {
         Ok(true)
     }
 
-    async fn call(&mut self, key: ConsumerId, call: Call, notices: Sink<Notice>) -> Result<(), QueueError> {
+    async fn call(&mut self, key: ConsumerId, call: Call, notices: Notices) -> Result<(), QueueError> {
         let answer =
             |result: Result<_, _>| notices(Notice::Answer(key.1, result.map(|it| (it, None))), Bytes::new());
         let shows_count = self.settings.delivery_limit.is_some() || self.settings.is_quorum();

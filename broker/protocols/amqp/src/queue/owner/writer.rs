@@ -1,6 +1,6 @@
 //! Appends a queue's messages, and confirms them. Each is one entry, or else a chunked message.
 
-use crate::queue::link::{Notice, Sink};
+use crate::queue::link::{Notice, Notices};
 use crate::queue::types::{QueueError, QueueSpec};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -25,7 +25,7 @@ pub(super) struct Publish {
     pub(super) id: u64,
     pub(super) arrival: Arrival,
     pub(super) payload: Bytes,
-    pub(super) link: Sink<Notice>,
+    pub(super) link: Notices,
 }
 
 impl Publish {
