@@ -62,12 +62,12 @@ impl NamespaceAcls {
             let pattern = || AclPattern { text: acl.name.clone(), classes, compiled: OnceLock::new() };
             self.patterns.entry(acl.clone()).or_insert_with(|| Arc::new(pattern()));
         }
-        self.text_bytes += text_bytes(&acl);
+        self.text_bytes += text_bytes(acl);
         self.list.insert(acl.clone());
     }
 
     pub(crate) fn remove(&mut self, acl: &Acl) {
-        self.text_bytes -= text_bytes(&acl);
+        self.text_bytes -= text_bytes(acl);
         self.list.remove_one(acl);
         if !self.list.contains(acl) {
             self.patterns.remove(acl);

@@ -58,7 +58,7 @@ struct Row {
 
 const COLUMNS: &[Column<Row>] = &[
     ("NAME", |it| text(&it.name)),
-    ("CURRENT", |it| text(&it.current)),
+    ("CURRENT", |it| text(it.current)),
     ("URL", |it| text(&it.http)),
     ("USER", |it| text(&it.credentials.user)),
     ("TOKEN FILE", |it| text(&it.credentials.token_file)),

@@ -11,7 +11,6 @@
 
 use crate::outbox::Batch;
 use crate::peer::{Peer, ProducerSlot};
-use bytes::Buf as _;
 use geminga_common::byte_meter::Meter;
 use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tls::WriteHalf;

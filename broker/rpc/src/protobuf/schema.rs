@@ -15,7 +15,7 @@ type Names = &'static [Name];
 
 const VALUES_PER_TYPE: usize = 20_000;
 /// Every type that checks its text must accept one of these. Otherwise the fields after it are not reached.
-const TEXTS: [&str; 3] = ["a/b", "a", "127.0.0.1:1"];
+const TEXTS: [&str; 4] = ["abcd", "a/b", "a/b/0x00000000_0xffffffff", "127.0.0.1:1"];
 
 /// A type, or one of its variants.
 type Container = (Name, Option<Name>);
@@ -53,6 +53,9 @@ impl Schema {
 }
 
 fn without_modules(name: &str) -> String {
+    if name.contains("__DeserializeWith") {
+        return "(converted)".to_owned();
+    }
     name.split_inclusive(['<', '(', '[', ' ']).filter_map(|part| part.rsplit("::").next()).collect()
 }
 

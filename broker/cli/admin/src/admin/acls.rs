@@ -21,11 +21,11 @@ use std::path::PathBuf;
 const OPERATIONS: [&str; 9] =
     ["all", "read", "write", "create", "delete", "alter", "describe", "describe-configs", "alter-configs"];
 const COLUMNS: &[Column<Acl>] = &[
-    ("RESOURCE", |it| text(&it.resource)),
-    ("PATTERN", |it| text(&it.pattern)),
+    ("RESOURCE", |it| text(it.resource)),
+    ("PATTERN", |it| text(it.pattern)),
     ("NAME", |it| text(&it.name)),
     ("ROLE", |it| text(&it.role)),
-    ("OPERATION", |it| text(&it.operation)),
+    ("OPERATION", |it| text(it.operation)),
     ("DENY", |it| text(it.deny.then_some(true))),
 ];
 

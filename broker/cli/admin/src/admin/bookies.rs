@@ -56,7 +56,7 @@ pub struct DrainArgs {
 const COLUMNS: &[Column<BookieStatus>] = &[
     ("BOOKIE", |it| text(&it.bookie_id)),
     ("ADDRESS", |it| text(&it.address)),
-    ("RUNNING", |it| text(&it.running)),
+    ("RUNNING", |it| text(it.running)),
     ("STATE", |it| text(&it.state)),
     ("ZONE", |it| text(&it.zone)),
     ("RACK", |it| text(&it.rack)),

@@ -80,8 +80,8 @@ impl Pages {
 
 const COLUMNS: &[Column<BrowsedMessage>] = &[
     ("ID", |it| text(&it.id)),
-    ("PARTITION", |it| text(&it.partition)),
-    ("OFFSET", |it| text(&it.offset)),
+    ("PARTITION", |it| text(it.partition)),
+    ("OFFSET", |it| text(it.offset)),
     ("PUBLISHED", |it| time(it.publish_time)),
     ("KEY", |it| text(&it.key)),
     ("SIZE", |it| size(it.size)),

@@ -85,36 +85,36 @@ fn parse_target(text: &str) -> Result<ResetTarget, String> {
 
 const CHANGES: &[Column<OffsetChange>] = &[
     ("PARTITION", |it| text(it.topic.local())),
-    ("FROM", |it| text(&it.from)),
-    ("TO", |it| text(&it.to)),
-    ("SKIPPED", |it| text(&it.skipped)),
-    ("REPEATED", |it| text(&it.repeated)),
-    ("NEW LAG", |it| text(&it.lag)),
+    ("FROM", |it| text(it.from)),
+    ("TO", |it| text(it.to)),
+    ("SKIPPED", |it| text(it.skipped)),
+    ("REPEATED", |it| text(it.repeated)),
+    ("NEW LAG", |it| text(it.lag)),
 ];
 pub(super) const COLUMNS: &[Column<GroupSummary>] = &[
     ("GROUP", |it| text(&it.name)),
-    ("STATE", |it| text(&it.state)),
+    ("STATE", |it| text(it.state)),
     ("PROTOCOL", |it| text(&it.group_type)),
-    ("MEMBERS", |it| text(&it.members)),
-    ("LAG", |it| text(&it.lag)),
+    ("MEMBERS", |it| text(it.members)),
+    ("LAG", |it| text(it.lag)),
     ("TOPICS", |it| text(&it.topics)),
 ];
 const FIELDS: &[Column<GroupDetails>] = &[
     ("Group", |it| text(&it.status.name)),
-    ("State", |it| text(&it.status.state)),
+    ("State", |it| text(it.status.state)),
     ("Protocol", |it| text(&it.status.group_type)),
     ("Member type", |it| text(&it.status.protocol_type)),
     ("Assignor", |it| text(&it.status.assignor)),
-    ("Generation", |it| text(&it.status.generation)),
-    ("Lag", |it| text(&it.lag)),
+    ("Generation", |it| text(it.status.generation)),
+    ("Lag", |it| text(it.lag)),
 ];
 const PARTITIONS: &[Column<GroupPartition>] = &[
     ("PARTITION", |it| text(it.topic.local())),
-    ("START", |it| text(&it.start_offset)),
-    ("COMMITTED", |it| text(&it.committed_offset)),
-    ("END", |it| text(&it.end_offset)),
-    ("LAG", |it| text(&it.lag)),
-    ("RETENTION", |it| text(&it.has_retention)),
+    ("START", |it| text(it.start_offset)),
+    ("COMMITTED", |it| text(it.committed_offset)),
+    ("END", |it| text(it.end_offset)),
+    ("LAG", |it| text(it.lag)),
+    ("RETENTION", |it| text(it.has_retention)),
     ("MEMBER", |it| text(&it.member)),
 ];
 const MEMBERS: &[Column<GroupMember>] = &[
@@ -122,7 +122,7 @@ const MEMBERS: &[Column<GroupMember>] = &[
     ("INSTANCE", |it| text(&it.instance_id)),
     ("CLIENT", |it| text(&it.client_id)),
     ("HOST", |it| text(&it.host)),
-    ("DELAYS REBALANCE", |it| text(&it.delays_rebalance)),
+    ("DELAYS REBALANCE", |it| text(it.delays_rebalance)),
 ];
 
 impl Reset {

@@ -124,8 +124,8 @@ pub enum Verb {
 fn render(status: &MirrorStatus) -> String {
     let columns: &[Column<MirrorTopic>] = &[
         ("TOPIC", |it| text(&it.name)),
-        ("STATE", |it| text(&it.state)),
-        ("LAG", |it| text(&it.lag)),
+        ("STATE", |it| text(it.state)),
+        ("LAG", |it| text(it.lag)),
         ("REASON", |it| text(&it.reason)),
     ];
     let mut lines = Vec::new();
@@ -133,8 +133,7 @@ fn render(status: &MirrorStatus) -> String {
         lines.push(format!("Subjects: {subjects}, of which {pending} are still to be compared."));
     }
     for (items, verdict) in [(&status.failures, "Cannot copy"), (&status.skipped, "Skipped")] {
-        let line =
-            |it: &MirrorItem| format!("{verdict} {} {}: {}", text(&it.kind), json!(it.name), it.reason);
+        let line = |it: &MirrorItem| format!("{verdict} {} {}: {}", text(it.kind), json!(it.name), it.reason);
         lines.extend(items.iter().map(line));
     }
     lines.extend(status.error.clone());

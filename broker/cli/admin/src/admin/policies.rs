@@ -75,11 +75,8 @@ struct Row {
     inherited: Option<bool>,
 }
 
-const COLUMNS: &[Column<Row>] = &[
-    ("POLICY", |it| text(&it.name)),
-    ("VALUE", |it| text(&it.text)),
-    ("INHERITED", |it| text(&it.inherited)),
-];
+const COLUMNS: &[Column<Row>] =
+    &[("POLICY", |it| text(it.name)), ("VALUE", |it| text(&it.text)), ("INHERITED", |it| text(it.inherited))];
 
 impl<S: Scope> Verb<S> {
     pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {

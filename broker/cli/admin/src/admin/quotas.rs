@@ -128,14 +128,14 @@ const SHARE: Column<Row> = ("SHARE", |it| {
 
 const TRAFFIC: &[Column<TenantUsage>] = &[
     ("Offloaded", |it| size(it.offloaded_storage_size)),
-    ("Messages in", |it| text(&it.activity.messages_in)),
+    ("Messages in", |it| text(it.activity.messages_in)),
     ("Bytes in", |it| size(it.activity.bytes_in)),
     ("Bytes in, class bookkeeper", |it| size(it.storage.bookkeeper_bytes_in)),
     ("Bytes in, class object", |it| size(it.storage.object_bytes_in)),
-    ("Log PUTs, class object", |it| text(&it.storage.object_log_puts)),
-    ("Offload requests", |it| text(&it.storage.offload_requests)),
+    ("Log PUTs, class object", |it| text(it.storage.object_log_puts)),
+    ("Offload requests", |it| text(it.storage.offload_requests)),
     ("Offload traffic", |it| size(it.storage.offload_bytes)),
-    ("Messages out", |it| text(&it.activity.messages_out)),
+    ("Messages out", |it| text(it.activity.messages_out)),
     ("Bytes out", |it| size(it.activity.bytes_out)),
 ];
 

@@ -43,7 +43,7 @@ pub enum Verb {
 const COLUMNS: &[Column<RetainedMessage>] = &[
     ("TOPIC", |it| text(&it.name)),
     ("PUBLISHED", |it| time(it.publish_time)),
-    ("QOS", |it| text(&it.qos)),
+    ("QOS", |it| text(it.qos)),
     ("SIZE", |it| size(it.preview.size)),
     ("VALUE", |it| short_preview(&it.preview)),
 ];
@@ -52,7 +52,7 @@ const FIELDS: &[Column<RetainedMessage>] = &[
     ("Publisher", |it| text(&it.client_id)),
     ("Published", |it| time(it.publish_time)),
     ("Expires", |it| time(it.expiry_time)),
-    ("QoS", |it| text(&it.qos)),
+    ("QoS", |it| text(it.qos)),
     ("Properties", |it| text(&it.properties)),
     ("Size", |it| size(it.preview.size)),
     ("Encoding", |it| text(&it.preview.encoding)),

@@ -64,7 +64,7 @@ pub struct Definition {
 }
 
 const COLUMNS: &[Column<SchemaInfo>] = &[
-    ("VERSION", |it| text(&it.version)),
+    ("VERSION", |it| text(it.version)),
     ("TYPE", |it| text(&it.kind)),
     ("CREATED", |it| time(it.timestamp)),
     ("PROPERTIES", |it| text(&it.properties)),

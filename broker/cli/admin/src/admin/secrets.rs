@@ -23,9 +23,9 @@ pub enum Verb {
 
 const FIELDS: &[Column<SecretsStatus>] = &[
     ("Keys, the current one first", |it| text(&it.keys)),
-    ("Under the current key", |it| text(&it.under_current_key)),
-    ("Under older keys", |it| text(&it.under_older_keys)),
-    ("Not encrypted", |it| text(&it.unencrypted)),
+    ("Under the current key", |it| text(it.under_current_key)),
+    ("Under older keys", |it| text(it.under_older_keys)),
+    ("Not encrypted", |it| text(it.unencrypted)),
 ];
 
 fn unreadable(status: &SecretsStatus) -> impl Iterator<Item = String> {

@@ -54,19 +54,19 @@ const SUBSCRIPTIONS: &[Column<(String, SubscriptionStats)>] = &[
     ("TYPE", |(_, it)| kind(it)),
     ("CONSUMERS", |(_, it)| consumers(it)),
     ("BACKLOG", |(_, it)| subscription_backlog(it)),
-    ("UNACKED", |(_, it)| text(&it.unacked_messages)),
-    ("DELAYED", |(_, it)| text(&it.msg_delayed)),
+    ("UNACKED", |(_, it)| text(it.unacked_messages)),
+    ("DELAYED", |(_, it)| text(it.msg_delayed)),
     ("OUT", |(_, it)| rate(it.msg_rate_out)),
     ("LAST ACK", |(_, it)| time(it.last_acked_timestamp)),
 ];
 const SUBSCRIPTION: &[Column<SubscriptionStats>] = &[
     ("Type", kind),
-    ("Durable", |it| text(&it.durable)),
+    ("Durable", |it| text(it.durable)),
     ("Backlog messages", subscription_backlog),
-    ("Backlog entries", |it| text(&it.msg_backlog)),
+    ("Backlog entries", |it| text(it.msg_backlog)),
     ("Backlog size", |it| size(it.backlog_size)),
-    ("Unacknowledged", |it| text(&it.unacked_messages)),
-    ("Delayed", |it| text(&it.msg_delayed)),
+    ("Unacknowledged", |it| text(it.unacked_messages)),
+    ("Delayed", |it| text(it.msg_delayed)),
     ("Messages out", |it| rate(it.msg_rate_out)),
     ("Acknowledgements", |it| rate(it.message_ack_rate)),
     ("Redeliveries", |it| rate(it.msg_rate_redeliver)),
@@ -80,15 +80,15 @@ const CONSUMERS: &[Column<ConsumerStats>] = &[
     ("CONSUMER", |it| text(&it.consumer_name)),
     ("ADDRESS", |it| text(&it.address)),
     ("OUT", |it| rate(it.msg_rate_out)),
-    ("UNACKED", |it| text(&it.unacked_messages)),
-    ("PERMITS", |it| text(&it.available_permits)),
-    ("BLOCKED", |it| text(&it.blocked_consumer_on_unacked_msgs)),
+    ("UNACKED", |it| text(it.unacked_messages)),
+    ("PERMITS", |it| text(it.available_permits)),
+    ("BLOCKED", |it| text(it.blocked_consumer_on_unacked_msgs)),
     ("CLIENT", |it| text(&it.client_version)),
 ];
 const REPLICATORS: &[Column<(String, ReplicatorStats)>] = &[
     ("REPLICATES TO", |(name, _)| text(name)),
-    ("CONNECTED", |(_, it)| text(&it.connected)),
-    ("BACKLOG ENTRIES", |(_, it)| text(&it.replication_backlog)),
+    ("CONNECTED", |(_, it)| text(it.connected)),
+    ("BACKLOG ENTRIES", |(_, it)| text(it.replication_backlog)),
     ("LAG", |(_, it)| format!("{} s", it.replication_delay_in_seconds)),
     ("IN", |(_, it)| rate(it.msg_rate_in)),
     ("OUT", |(_, it)| rate(it.msg_rate_out)),
@@ -96,10 +96,10 @@ const REPLICATORS: &[Column<(String, ReplicatorStats)>] = &[
 ];
 const LEDGERS: &[Column<Ledger>] = &[
     ("TOPIC", |it| text(&it.topic)),
-    ("LEDGER", |it| text(&it.stats.ledger_id)),
-    ("ENTRIES", |it| text(&it.stats.entries)),
+    ("LEDGER", |it| text(it.stats.ledger_id)),
+    ("ENTRIES", |it| text(it.stats.entries)),
     ("SIZE", |it| size(it.stats.size)),
-    ("OFFLOADED", |it| text(&it.stats.offloaded)),
+    ("OFFLOADED", |it| text(it.stats.offloaded)),
 ];
 
 #[derive(Serialize)]

@@ -103,7 +103,7 @@ impl Verb {
                 let columns: &[Column<UserSummary>] = &[
                     ("NAME", |it| text(&it.name)),
                     ("ROLE", |it| text(&it.role)),
-                    ("ADMINISTRATOR", |it| text(&it.is_administrator)),
+                    ("ADMINISTRATOR", |it| text(it.is_administrator)),
                     ("ITERATIONS", |it| text(&it.iterations)),
                     ("ACCESS KEYS", |it| text(&it.access_keys)),
                 ];

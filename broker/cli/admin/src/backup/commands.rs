@@ -144,8 +144,8 @@ impl Source {
 const COLUMNS: &[Column<Summary>] = &[
     ("BACKUP", |it| text(&it.id)),
     ("BEGAN", |it| time(it.began)),
-    ("NAMESPACES", |it| text(&it.namespaces)),
-    ("TOPICS", |it| text(&it.topics)),
+    ("NAMESPACES", |it| text(it.namespaces)),
+    ("TOPICS", |it| text(it.topics)),
     ("SIZE", |it| size(it.bytes)),
     ("COPIED", |it| size(it.copied_bytes)),
 ];

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 /// The exit status of an import that ran to its end, but in which an item failed.
 const INCOMPLETE: u8 = 3;
 const COLUMNS: &[Column<Row>] = &[
-    ("RESULT", |it| text(&it.result)),
+    ("RESULT", |it| text(it.result)),
     ("RESOURCE", |it| text(&it.resource)),
     ("ITEM", |it| text(&it.item)),
     ("DETAIL", |it| text(&it.detail)),

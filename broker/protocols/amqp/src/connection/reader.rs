@@ -9,7 +9,6 @@ use bytes::Buf as _;
 use geminga_common::byte_meter::Metered;
 use geminga_common::framed::{Input, PartialFrame};
 use geminga_common::tls::ReadHalf;
-use tokio::io::AsyncReadExt as _;
 
 const READ_MAX: usize = 128 << 10;
 

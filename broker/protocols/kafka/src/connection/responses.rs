@@ -15,7 +15,6 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
-use tokio::io::AsyncWrite as _;
 
 /// No request is read while this many produce requests are unanswered.
 const IN_FLIGHT_MAX: usize = 1024;
