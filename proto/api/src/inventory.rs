@@ -125,6 +125,9 @@ pub struct AmqpQueue {
     pub unacked: Option<u64>,
     /// The number of consumers.
     pub consumers: Option<u64>,
+    /// Messages of other protocols that wait for their delivery time; absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delayed: Option<u64>,
 }
 
 /// An AMQP exchange.

@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pulsar
 import pytest
+from pika.exceptions import ChannelClosedByBroker
 
 from e2e.amqp.clients import Amqp, Channel
 from e2e.kafka.clients import Kafka, acquire, unique
@@ -48,9 +49,18 @@ def test_a_purge_removes_delayed_messages(server: Server, channel: Channel) -> N
     queue = channel.queue()
     send(server, queue, late=HOUR, held=0)
     held = channel.get(queue)
-    channel.queue_purge(queue)
+    assert channel.queue_purge(queue).method.message_count == 1
     assert held.body == b"held"
     assert [it["msgBacklog"] for it in server.rest("GET", f"{TOPICS}/{queue}/stats")["subscriptions"].values()] == [1]
+
+
+def test_a_queue_with_a_delayed_message_is_not_empty(server: Server, channel: Channel) -> None:
+    queue = channel.queue()
+    send(server, queue, late=HOUR)
+    [listed] = server.rest("GET", f"namespaces/public/default/amqpQueues?from={queue}&limit=1")
+    assert (listed["ready"], listed["delayed"]) == (0, 1)
+    with pytest.raises(ChannelClosedByBroker, match="406"):
+        channel.queue_delete(queue, if_empty=True)
 
 
 def test_the_policy_turns_delays_off(server: Server, channel: Channel) -> None:

@@ -39,6 +39,7 @@ async fn describe_queue(vhost: &Vhost, entry: &QueueEntry) -> AmqpQueue {
         ready: stats.map(|stats| stats.ready),
         unacked: stats.map(|stats| stats.unacked),
         consumers: stats.map(|stats| stats.consumers),
+        delayed: stats.map(|stats| stats.delayed).filter(|count| *count > 0),
     }
 }
 

@@ -101,7 +101,7 @@ pub(crate) const QUEUES: Collection<AmqpQueue> = Collection {
         ("Consumers", |it| text(it.consumers)),
     ],
     bindings: |_| &[],
-    messages: |it| Some(it.ready? + it.unacked?),
+    messages: |it| Some(it.ready? + it.unacked? + it.delayed.unwrap_or(0)),
 };
 
 pub(crate) const EXCHANGES: Collection<AmqpExchange> = Collection {

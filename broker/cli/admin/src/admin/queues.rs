@@ -272,8 +272,10 @@ impl QueueVerb {
                 MESSAGES,
             ),
             Self::Purge { named, consent } => {
-                let ready = QUEUES.find(client, &named).await?.ready;
-                let loss = ready
+                let queue = QUEUES.find(client, &named).await?;
+                let loss = queue
+                    .ready
+                    .map(|ready| ready + queue.delayed.unwrap_or(0))
                     .map_or_else(|| Loss::Unknown("its broker did not answer".to_owned()), Loss::Exactly);
                 let action = format!("purge AMQP queue {:?} of {}", named.name, named.namespace);
                 consent

@@ -9,7 +9,6 @@ use crate::channel::{Channel, Context};
 use crate::error::{Exception, ReplyCode};
 use crate::names::{namespace_of, root};
 use crate::presence::{self, Terms};
-use crate::publishing::SizeLimit;
 use crate::vhost::Vhosts;
 use crate::wire::{Frame, Payload};
 use crate::writer::{Writer, disconnected, ticks};
@@ -49,7 +48,8 @@ pub(crate) async fn serve(
     let is_tls = matches!(stream, Stream::Tls(_));
     let (read_half, write_half) = stream.into_split();
     let meter = &permit.connection().meter;
-    let partial = core.receive_budget().connection(address, SizeLimit::of(core).max());
+    // The connection limits its incomplete messages itself. It counts declared sizes, which must not use up the reserve.
+    let partial = core.receive_budget().connection(address, usize::MAX);
     let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX, partial);
     let mut writer = Writer::new(meter.clone().wrap(write_half), core.storage_timer());
     let mut method = (0, 0);

@@ -147,6 +147,8 @@ pub struct Stats {
     /// Acknowledgements.
     #[serde(default)]
     pub acked: Flow,
+    /// Messages that wait for their delivery time.
+    pub delayed: u64,
 }
 
 /// A count of events since the queue was loaded.

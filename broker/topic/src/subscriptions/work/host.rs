@@ -30,6 +30,9 @@ const HORIZON_STEP: u64 = 16_384;
 /// A consumer of the dispatcher takes no new entries while it tracks this many messages, and a scan
 /// stops while this many are delayed.
 const TRACKED_MAX: usize = 500_000;
+
+/// Only a scan tells delayed messages from ready ones. A longer backlog is scanned for that only when a client asks for counts.
+const EAGER_SCAN_MAX: u64 = 10_000;
 /// How often changed records are stored, and after how long a first delivery gets one.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 const RECENT_MS: u64 = 500;
@@ -209,7 +212,8 @@ impl Work {
         let delayed = queue.stats().deferred;
         let has_delays =
             delayed > 0 || !topic.delay_index.runs().is_empty() || !topic.delay_index.buffer().is_empty();
-        queue.supply.is_inexact = is_inexact || has_delays || queue.is_restoring();
+        let needs_counts = unscanned <= EAGER_SCAN_MAX || !self.inquiries.is_empty();
+        queue.supply.is_inexact = is_inexact || (has_delays && needs_counts) || queue.is_restoring();
         queue.supply.unscanned = if delayed < TRACKED_MAX as u64 { unscanned } else { 0 };
         let is_empty = queue.stats().ready == 0;
         let allowance = if has_demand && !is_empty { sub.allowance(topic) } else { Some(Amount::UNLIMITED) };

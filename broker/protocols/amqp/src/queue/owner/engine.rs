@@ -38,7 +38,18 @@ pub(super) fn config(settings: &Settings, ttls: &Ttls, events: mpsc::Sender<Queu
 }
 
 pub(super) fn counts(stats: &work::Stats) -> Stats {
-    Stats { ready: stats.ready, unacked: stats.held, consumers: stats.consumers, ..Stats::default() }
+    Stats {
+        ready: stats.ready,
+        unacked: stats.held,
+        consumers: stats.consumers,
+        delayed: stats.deferred,
+        ..Stats::default()
+    }
+}
+
+/// The counts that a purge or deletion reports. It drops the delayed messages with the ready ones.
+pub(super) fn dropped(stats: Stats) -> Stats {
+    Stats { ready: stats.ready + stats.delayed, delayed: 0, ..stats }
 }
 
 pub(super) fn settlement(link: u64, index: u64, outcome: Outcome) -> work::Feedback {

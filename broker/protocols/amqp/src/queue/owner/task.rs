@@ -435,7 +435,7 @@ impl<'a> Task<'a> {
                     self.store.run(|engine| engine.purge_with_dead_letters());
                 }
                 self.store.purge().await?;
-                answer(Ok(before));
+                answer(Ok(engine::dropped(before)));
             }
             Call::Delete(condition) => {
                 let asked_at = self.now();
@@ -457,7 +457,7 @@ impl<'a> Task<'a> {
             let stats = self.stats().await?;
             let result = if condition.unused && stats.consumers > 0 {
                 Err(QueueError::InUse)
-            } else if condition.empty && stats.ready > 0 {
+            } else if condition.empty && stats.ready + stats.deferred > 0 {
                 Err(QueueError::NotEmpty)
             } else if stats.dying > 0 && self.now() < deadline {
                 break;
@@ -469,7 +469,7 @@ impl<'a> Task<'a> {
                 break;
             } else {
                 Box::pin(self.delete()).await?;
-                Ok((engine::counts(&stats), None))
+                Ok((engine::dropped(engine::counts(&stats)), None))
             };
             let is_deleted = result.is_ok();
             if let Some(notices) = self.links.get(&link) {
