@@ -48,7 +48,7 @@ pub use authenticator::{AuthError, Authenticator, Credentials, Identity};
 pub use authorizer::Roles;
 pub use config::Config;
 pub use gate::{Forbidden, Gate, Security};
-pub use geminga_api::users::user_of_role;
+pub use geminga_api::roles::user_of_role;
 pub use geminga_broker_catalog::user_role;
 pub use permission::{
     ALL_POLICIES, NamespaceOperation, Permission, PolicyOperation, Resource, TopicOperation,

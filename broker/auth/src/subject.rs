@@ -1,7 +1,7 @@
 //! The names under which grants and ACLs can refer to a role.
 
 use geminga_api::acls::{Acl, WILDCARD};
-use geminga_api::users::user_of_role;
+use geminga_api::roles::user_of_role;
 use geminga_common::names::TenantName;
 use std::collections::BTreeSet;
 

@@ -7,7 +7,8 @@ use crate::access_keys::{AccessKey, WRONG_SIGNATURE};
 use crate::hashing::{self, Hashing};
 use crate::secrecy::WRONG_PASSWORD;
 use crate::{AuthError, Authenticator, Credentials, Identity, check_role_name, scram};
-use geminga_api::users::{ScramMechanism, user_of_role};
+use geminga_api::roles::user_of_role;
+use geminga_api::users::ScramMechanism;
 use geminga_broker_catalog::{LoginRecords, Namespaces, user_role};
 use geminga_common::names::{NamespaceName, TenantName};
 

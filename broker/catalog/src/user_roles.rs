@@ -1,6 +1,6 @@
 //! The roles of the tenants' users, which have the form `user:TENANT/NAME`.
 
-use geminga_api::users::USER_PREFIX;
+use geminga_api::roles::USER_PREFIX;
 use geminga_common::names::TenantName;
 
 /// The role of a tenant's user.

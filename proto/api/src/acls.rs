@@ -1,6 +1,6 @@
 //! Access control lists.
 
-use crate::users::user_of_role;
+use crate::roles::user_of_role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -19,6 +19,7 @@ pub mod mirrors;
 mod overview;
 mod partitioned_stats;
 pub mod quotas;
+pub mod roles;
 pub mod schemas;
 pub mod stats;
 pub mod transactions;

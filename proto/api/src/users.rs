@@ -81,15 +81,6 @@ pub struct Revocation {
     pub token: String,
 }
 
-/// The tenant and the name in a user's role.
-#[must_use]
-pub fn user_of_role(role: &str) -> Option<(&str, &str)> {
-    role.strip_prefix(USER_PREFIX)?.split_once('/')
-}
-
-/// Starts the role of a tenant's user.
-pub const USER_PREFIX: &str = "user:";
-
 /// How the cluster's secrets are stored, as one broker sees them.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
