@@ -38,6 +38,8 @@ FROZEN_ETCD = r"^(e2e::)?cluster::.*frozen"
 # With --long these tests run once more, with further seeds.
 MORE_SEEDS = r"^(broker|network|protocol)_sim::no_schedule|^crash::no_crash_loses"
 SEEDS = ["BROKER_SIM=100..700", "NETWORK_SIM=0..200", "PROTOCOL_SIM=0..2000", "CRASH_STATES=40000"]
+# A binary that hangs must fail, and so be named, before the build machine gives up. The slowest one takes about six minutes.
+TIMEOUT_S = 1200
 BINARIES = cargo.built_binaries()
 # pytest alone builds nothing, and so collects nothing here.
 __test__ = bool(BINARIES)
@@ -58,6 +60,8 @@ def parts() -> Iterator[Any]:
             groups[group_of(binary, test)].append(test)
         for group, tests in groups.items():
             marks = [*GROUPS[group][1], mark.feature("rust", "unit") if binary.has_unit_tests else mark.feature("rust")]
+            if mark.long not in marks:
+                marks.append(mark.timeout(TIMEOUT_S))
             yield pytest.param(binary, group, tests, marks=marks, id=f"{binary.name}/{group}".rstrip("/"))
         if tests := matching(binary, FROZEN_ETCD):
             marks = [mark.long, mark.feature("rust", "cluster")]
@@ -87,7 +91,6 @@ def prepare(group: str) -> list[object]:
     return ["env", "GEMINGA_ETCD_FREEZE_S=30"] if group == "frozen" else []
 
 
-@mark.timeout(3600)
 @mark.parametrize(("program", "group", "tests"), list(parts()))
 def test_binary(program: cargo.Binary, group: str, tests: list[str], record_property: Callable[[str, object], None]) -> None:
     names = [] if tests == program.tests else ["--exact", *tests]

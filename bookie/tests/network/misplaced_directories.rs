@@ -204,7 +204,7 @@ async fn node_restarts_in_data_loss_when_its_record_says_so() {
     let (tell, mut told) = tokio::sync::mpsc::channel(4);
     let ready = |node: &Node| tell.try_send(node.state()).unwrap();
     let story = async {
-        assert_eq!(told.recv().await, Some(NodeState::ReadWrite));
+        assert_eq!(timeout(PATIENCE, told.recv()).await.unwrap(), Some(NodeState::ReadWrite));
         change(&metadata, "b1", |record| record.state = NodeState::DataLoss).await;
         assert_eq!(timeout(PATIENCE, told.recv()).await.unwrap(), Some(NodeState::DataLoss));
         shutdown.cancel();

@@ -15,7 +15,7 @@ use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, Incarnation, LedgerId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
-use geminga_common::metadata::{MetadataStore, Op, Txn};
+use geminga_common::metadata::{MetadataStore, Op, Txn, cluster_level};
 use geminga_common::tasks::TaskGroup;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,12 @@ use tokio_util::sync::CancellationToken;
 /// Creates a metadata store in which ledger ids up to 1000 are already allocated.
 pub(crate) fn metadata() -> Arc<MemoryStore> {
     let metadata = Arc::new(MemoryStore::new(SystemClock::shared()));
-    let key = Keys::new(CLUSTER).ids();
+    let keys = Keys::new(CLUSTER);
+    cluster_level::initialize(&*metadata, &keys)
+        .now_or_never()
+        .expect("the store in memory never waits")
+        .unwrap();
+    let key = keys.ids();
     let leased = raise_ids(&*metadata, &key, LedgerId(1000));
     leased.now_or_never().expect("the store in memory never waits").unwrap();
     metadata

@@ -58,7 +58,6 @@ impl Client for Echo {
 enum Path {
     Local,
     Remote,
-    Legacy,
     Breaking,
     /// The peer leaves the cluster at this time.
     Leaving(Instant),
@@ -132,7 +131,7 @@ fn start(path: Path, seed: u64) -> (Front, Key, mpsc::Receiver<End>) {
     let faults = (path == Path::Breaking).then(|| Rng::seeded(seed).into());
     rpc.transport.get_or_init(|| Box::new(Network(rpc.clone(), faults)));
     rpc.serve_in_tasks(&rpc, move |rpc, caller, Echo, end| {
-        assert_eq!(caller, Front(rpc, path).caller().filter(|_| path != Path::Legacy));
+        assert_eq!(caller, Front(rpc, path).caller());
         ready(accepted.try_send(end))
     });
     (Front(rpc, path), Key::Broker(String::new()), ends)
@@ -157,7 +156,7 @@ async fn run_owners(path: Path, seed: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn a_channel_repeats_only_unanswered_requests_after_a_move() {
-    for path in [Path::Local, Path::Remote, Path::Legacy] {
+    for path in [Path::Local, Path::Remote] {
         timeout(HOUR, run_owners(path, 0)).await.unwrap();
     }
 }
@@ -171,7 +170,7 @@ async fn broken_connections_execute_each_request_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reader_that_pauses_stops_the_sender_and_keeps_the_stream() {
-    for path in [Path::Local, Path::Remote, Path::Legacy] {
+    for path in [Path::Local, Path::Remote] {
         let (front, key, mut ends) = start(path, 0);
         let mut reader = front.stream(&key, Echo).await.unwrap();
         let mut end = ends.recv().await.unwrap();
