@@ -25,14 +25,13 @@ struct Stored {
     at: u64,
     len: u64,
     cursors: bool,
-    payload: Vec<u8>,
+    /// The number of the message, if the entry is one.
+    number: Option<u64>,
 }
 
-impl Stored {
-    fn is(&self, number: u64) -> bool {
-        let text = format!("{number:08} ");
-        self.payload.windows(text.len()).any(|bytes| bytes == text.as_bytes())
-    }
+/// A message's value starts with its number, as eight digits and a space.
+fn number_in(payload: &[u8]) -> Option<u64> {
+    payload.windows(9).find_map(|bytes| str::from_utf8(bytes.strip_suffix(b" ")?).ok()?.parse().ok())
 }
 
 fn word(bytes: &[u8], at: usize) -> Result<u64> {
@@ -56,11 +55,11 @@ fn stored(data: &Path) -> Result<Vec<Stored>> {
                 let len = word(&bytes, at + 52)? as usize;
                 let payload = at + 56;
                 let cursors = bytes.get(at + 21) == Some(&2);
-                let held = bytes.get(payload..payload + len).context("cut short")?.to_vec();
+                let number = number_in(bytes.get(payload..payload + len).context("cut short")?);
                 let segment = segment.clone();
                 let place = payload as u64;
                 let size = len as u64;
-                out.push(Stored { segment, at: place, len: size, cursors, payload: held });
+                out.push(Stored { segment, at: place, len: size, cursors, number });
                 at = payload + len;
             }
             block += 16 + len;
@@ -121,7 +120,8 @@ impl Killed {
             eventually(Duration::from_secs(20), || {
                 let held = stored(&killed.data())?;
                 let cursors = held.iter().filter(|entry| entry.cursors).count() as u64;
-                Ok((0..MESSAGES).rev().all(|n| held.iter().any(|entry| entry.is(n))) && cursors > STEPS)
+                Ok((0..MESSAGES).rev().all(|n| held.iter().any(|entry| entry.number == Some(n)))
+                    && cursors > STEPS)
             })?;
         }
         if kill {
@@ -225,7 +225,9 @@ impl Killed {
 }
 
 fn of(all: &[Stored], number: u64) -> Result<&Stored> {
-    all.iter().find(|entry| entry.is(number)).with_context(|| format!("message {number} is in no segment"))
+    all.iter()
+        .find(|entry| entry.number == Some(number))
+        .with_context(|| format!("message {number} is in no segment"))
 }
 
 #[test]
