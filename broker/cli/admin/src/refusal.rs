@@ -89,3 +89,11 @@ pub(crate) fn unless<T>(status: StatusCode, result: anyhow::Result<T>) -> anyhow
         other => other.map(Some),
     }
 }
+
+/// Turns the refusal of a server that lacks the route into `None`.
+pub(crate) fn unless_unsupported<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+    match result {
+        Err(error) if error.downcast_ref::<Refusal>().is_some_and(|it| it.status.is_none()) => Ok(None),
+        other => other.map(Some),
+    }
+}

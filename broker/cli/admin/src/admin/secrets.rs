@@ -3,14 +3,14 @@
 use crate::client::Client;
 use crate::error::coded;
 use crate::output::{Column, details, escape, note};
-use crate::refusal::unless;
+use crate::refusal::unless_unsupported;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{plural, text};
 use anyhow::Result;
 use geminga_api::users::SecretsStatus;
 use geminga_common::error::Code;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde_json::json;
 
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -58,7 +58,6 @@ impl Verb {
 /// Names each secret that the broker cannot decrypt, and returns their number.
 pub(crate) async fn report_unreadable(client: &Client) -> Result<u64> {
     // A broker of release 0.3 lacks the route, and has no encrypted secrets.
-    let status =
-        unless(StatusCode::NOT_FOUND, client.get::<SecretsStatus>(&Resource::cluster("secrets")).await)?;
+    let status = unless_unsupported(client.get::<SecretsStatus>(&Resource::cluster("secrets")).await)?;
     Ok(status.iter().flat_map(unreadable).map(note).count() as u64)
 }

@@ -4,7 +4,7 @@ use super::mosquitto_users;
 use super::operands::Tenant;
 use crate::input;
 use crate::output::{Column, table};
-use crate::refusal::unless;
+use crate::refusal::{unless, unless_unsupported};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{some_of, text, time};
@@ -133,7 +133,8 @@ impl Verb {
         let mut remark = String::new();
         if method != Method::POST {
             // Release 0.3 lacks the route.
-            let rights = unless(StatusCode::NOT_FOUND, client.get(&user.at("rights")).await)?;
+            let rights = unless_unsupported(client.get(&user.at("rights")).await);
+            let rights = unless(StatusCode::NOT_FOUND, rights)?.flatten();
             remark = rights.map(|it| describe_rights(&it, method == Method::DELETE)).unwrap_or_default();
         }
         match password_file {

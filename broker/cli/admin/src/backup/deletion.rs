@@ -4,7 +4,7 @@ use super::CONCURRENCY;
 use super::brokers::{call, resource};
 use crate::client::Client;
 use crate::error::coded;
-use crate::refusal::{status_of, unless};
+use crate::refusal::{status_of, unless, unless_unsupported};
 use crate::resource::Resource;
 use anyhow::Result;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -22,7 +22,7 @@ const ATTEMPTS: usize = 5;
 pub(super) async fn staged_from(client: &Client, place: u64) -> Result<Vec<(NamespaceName, String)>> {
     let listed = call(client, Method::GET, &Resource::cluster("restore/namespaces"), &()).await;
     // Release 0.3 has neither the route nor staged restores.
-    let Unfinished { origins } = unless(StatusCode::NOT_FOUND, listed)?.unwrap_or_default();
+    let Unfinished { origins } = unless_unsupported(listed)?.unwrap_or_default();
     let prefix = format!("{STAGED}{place:x} ");
     let staged = origins.iter().filter_map(|(name, origin)| Some((name, origin.strip_prefix(&prefix)?)));
     staged.map(|(name, old)| Ok((NamespaceName::parse(name)?, old.to_owned()))).collect()
