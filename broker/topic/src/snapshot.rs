@@ -199,6 +199,8 @@ pub struct SubscriptionSnapshot {
     pub bytes_out: u64,
     /// Entries whose delivery time has not come.
     pub delayed: u64,
+    /// The part of `delayed` that a work queue holds back itself.
+    pub delayed_in_queue: u64,
     pub delay_index_bytes: u64,
     /// The messages that the filter has accepted and rejected.
     pub filtered: [u64; 2],

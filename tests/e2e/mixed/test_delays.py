@@ -10,6 +10,7 @@ from pika.exceptions import ChannelClosedByBroker
 
 from e2e.amqp.clients import Amqp, Channel
 from e2e.kafka.clients import Kafka, acquire, unique
+from harness import tools
 from harness.names import TOPICS
 from harness.server import Server
 
@@ -59,6 +60,9 @@ def test_a_queue_with_a_delayed_message_is_not_empty(server: Server, channel: Ch
     send(server, queue, late=HOUR)
     [listed] = server.rest("GET", f"namespaces/public/default/amqpQueues?from={queue}&limit=1")
     assert (listed["ready"], listed["delayed"]) == (0, 1)
+    [stats] = server.rest("GET", f"{TOPICS}/{queue}/stats")["subscriptions"].values()
+    assert (stats["msgDelayed"], stats["msgBacklogNoDelayed"]) == (1, 0)
+    assert "holds back 1 message" in tools.output(server.binary, "admin", "explain", "--queue", queue, "--http", server.http)
     with pytest.raises(ChannelClosedByBroker, match="406"):
         channel.queue_delete(queue, if_empty=True)
 

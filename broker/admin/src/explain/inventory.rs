@@ -56,6 +56,10 @@ pub(crate) fn queue(namespace: &NamespaceName, queue: &AmqpQueue, bindings: usiz
             None,
         ),
     }];
+    if let Some(delayed @ 1..) = queue.delayed {
+        let text = format!("holds back {} until the delivery time.", count(delayed, "message"));
+        findings.push(say("queue_delayed", Info, text, None));
+    }
     if argument("x-max-length").and_then(|it| it.parse::<u64>().ok()).is_some_and(|max| ready >= max) {
         let drops = argument("x-overflow").is_none_or(|it| it == "drop-head");
         let effect = if drops { "Each new message replaces the oldest" } else { "New messages are refused" };

@@ -50,7 +50,9 @@ fn kept(facts: &Facts) -> Option<Finding> {
     let stored = size(topic.ledger.bytes);
     let (cause, reason, command) = if let Some(oldest) = holder {
         let name = &oldest.subscription;
-        let is_deletable = !PROTOCOL_SUBSCRIPTIONS.contains(&name.as_str());
+        let only_waits =
+            topic.subscriptions.iter().any(|it| it.name == *name && it.delayed >= it.backlog.max(1));
+        let is_deletable = !only_waits && !PROTOCOL_SUBSCRIPTIONS.contains(&name.as_str());
         let advice = if is_deletable {
             ". Consume its backlog, or delete the subscription if it is abandoned"
         } else {

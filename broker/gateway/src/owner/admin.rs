@@ -107,6 +107,8 @@ async fn stats(topic: &TopicHandle) -> Result<TopicStats> {
         if of_queue.ready > delayed && (sub.consumers.is_empty() || delayed < RECOUNT_MAX) {
             delayed = delayed.max(subscription.count_delayed().await?);
         }
+        // The queue counts these as deferred.
+        delayed -= sub.delayed_in_queue;
         let counts = SubscriptionStats {
             depth: of_queue.ready.saturating_sub(delayed),
             in_flight: of_queue.held,

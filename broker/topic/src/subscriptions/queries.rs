@@ -155,6 +155,7 @@ pub(crate) fn snapshot(sub: &Subscription, topic: &TopicState) -> SubscriptionSn
     let log = &topic.log;
     let (delayed, delay_index_bytes) = sub.dispatcher.delayed(topic.wall_ms());
     let (indexed, reader_bytes) = sub.delays.stats(&sub.acks);
+    let delayed_in_queue = sub.work.as_ref().map_or(0, |it| it.delayed());
     let [.., expired_recently] = sub.traffic.recent(now);
     let active = sub.dispatcher.active_consumer().and_then(|key| sub.consumers.get(&key));
     let delay = sub.throttle.delay().filter(|(_, until)| now < *until && !sub.consumers.is_empty());
@@ -183,7 +184,8 @@ pub(crate) fn snapshot(sub: &Subscription, topic: &TopicState) -> SubscriptionSn
         properties: sub.properties.clone(),
         messages_out: sub.counters.messages_out,
         bytes_out: sub.counters.bytes_out,
-        delayed: delayed + indexed,
+        delayed: delayed + indexed + delayed_in_queue,
+        delayed_in_queue,
         delay_index_bytes: delay_index_bytes + reader_bytes,
         filtered: sub.filtering.as_ref().map_or([0; 2], |it| [it.accepted, it.rejected]),
         read_ahead: log.entries_between(floor, sub.dispatcher.read_position()),

@@ -98,6 +98,7 @@ pub(crate) const QUEUES: Collection<AmqpQueue> = Collection {
         ("Arguments", |it| text(&it.arguments)),
         ("Ready", |it| text(it.ready)),
         ("Unacknowledged", |it| text(it.unacked)),
+        ("Delayed", |it| text(it.delayed)),
         ("Consumers", |it| text(it.consumers)),
     ],
     bindings: |_| &[],

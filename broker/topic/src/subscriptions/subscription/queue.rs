@@ -86,6 +86,11 @@ impl Work {
         self.stats().consumers.saturating_sub(self.source.consumer.is_some().into())
     }
 
+    /// The messages that wait for their delivery time, and that the dispatcher does not count.
+    pub(crate) fn delayed(&self) -> u64 {
+        if self.source.consumer.is_none() { self.queue.stats().deferred } else { 0 }
+    }
+
     pub(crate) fn deadline(&self) -> Option<Mono> {
         self.deadline
     }
