@@ -1,6 +1,7 @@
 """All protocols share the memory for incomplete frames, but one must not use up what another needs."""
 
 from contextlib import ExitStack
+from pathlib import Path
 
 from pika import frame, spec
 
@@ -11,7 +12,7 @@ from harness.server import PLAIN_PORTS, Server
 ANNOUNCED_SIZE = (16 << 20) - 2000
 
 
-def test_announced_amqp_messages_leave_room_for_mqtt(binary, tmp_path):
+def test_announced_amqp_messages_leave_room_for_mqtt(binary: str, tmp_path: Path) -> None:
     with Server(binary, tmp_path / "data", ports=[*PLAIN_PORTS, "amqp", "mqtt"]) as server, ExitStack() as connections:
         # Without the first message of each connection, the sizes add up to the reserve of 256 MiB.
         for _ in range(8):
