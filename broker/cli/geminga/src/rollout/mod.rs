@@ -3,6 +3,7 @@
 //! Under `podManagementPolicy: Parallel`, Kubernetes replaces a pod even while one with a lower number is down. The
 //! chart therefore sets a partition above all pods, which stops Kubernetes from replacing any. Pods below the
 //! partition are created from `status.currentRevision`, so this command advances that, and then evicts the pods.
+//! While the first updated pod is not available, it sets the field back.
 //!
 //! It never writes to a specification, which would conflict with Helm. The strategy `OnDelete` would be more direct,
 //! but a server-side apply cannot switch an installed StatefulSet to it.
@@ -80,20 +81,22 @@ async fn advance(api: &Api, name: &str) -> Result<Step> {
     if set.is_null() || status["observedGeneration"] != set["metadata"]["generation"] {
         return Ok(Step::WaitForController);
     }
-    if status["currentRevision"] != status["updateRevision"] {
-        let patch = json!({
-            "metadata": { "resourceVersion": set["metadata"]["resourceVersion"] },
-            "status": { "currentRevision": status["updateRevision"] },
-        });
-        api.change(Method::PATCH, &format!("{}/status", api.stateful_set(name)), &patch).await?;
-        return Ok(Step::WaitForController);
-    }
     let now_ms = SystemClock::shared().wall_ms();
     let mut pods = Vec::new();
     for ordinal in 0..spec["replicas"].as_u64().unwrap_or(0) {
         let name = format!("{name}-{ordinal}");
         let pod = api.get(&api.pod(&name)).await?;
         pods.push(Pod::parse(name, &pod, &set, now_ms));
+    }
+    let revision =
+        plan::trial(&pods).map_or_else(|| status["updateRevision"].clone(), |it| it.working_revision.into());
+    if status["currentRevision"] != revision {
+        let patch = json!({
+            "metadata": { "resourceVersion": set["metadata"]["resourceVersion"] },
+            "status": { "currentRevision": revision },
+        });
+        api.change(Method::PATCH, &format!("{}/status", api.stateful_set(name)), &patch).await?;
+        return Ok(Step::WaitForController);
     }
     let step = plan::next(&pods);
     let options = |pod: &Pod| json!({ "preconditions": { "uid": pod.uid } });

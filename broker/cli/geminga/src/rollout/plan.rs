@@ -22,6 +22,7 @@ enum State {
 pub(super) struct Pod {
     pub(super) name: String,
     pub(super) uid: String,
+    revision: String,
     is_outdated: bool,
     state: State,
 }
@@ -43,9 +44,15 @@ impl Pod {
             None if list("containerStatuses").any(|it| it["state"]["running"].is_object()) => State::Running,
             None => State::Stopped,
         };
-        let is_outdated = state != State::Absent
-            && metadata["labels"]["controller-revision-hash"] != set["status"]["updateRevision"];
-        Self { name, uid: metadata["uid"].as_str().unwrap_or_default().to_owned(), is_outdated, state }
+        let revision = metadata["labels"]["controller-revision-hash"].as_str().unwrap_or_default().to_owned();
+        let is_outdated = state != State::Absent && set["status"]["updateRevision"] != revision;
+        Self {
+            name,
+            uid: metadata["uid"].as_str().unwrap_or_default().to_owned(),
+            revision,
+            is_outdated,
+            state,
+        }
     }
 }
 
@@ -74,8 +81,28 @@ impl fmt::Display for Step {
     }
 }
 
+/// An update whose first pod is not available yet, so it may be broken.
+pub(super) struct Trial<'a> {
+    updated: &'a Pod,
+    /// Pods that are lost meanwhile return with this revision.
+    pub(super) working_revision: &'a str,
+}
+
+pub(super) fn trial(pods: &[Pod]) -> Option<Trial<'_>> {
+    let present = || pods.iter().filter(|pod| pod.state != State::Absent);
+    let updated = present().filter(|pod| !pod.is_outdated).max_by_key(|pod| pod.state)?;
+    let outdated = present().filter(|pod| pod.is_outdated).max_by_key(|pod| pod.state)?;
+    // If only updated pods run, the update is a repair. An etcd member cannot become ready until others follow.
+    let is_repair = outdated.state == State::Stopped && updated.state > State::Stopped;
+    (updated.state != State::Available && !is_repair)
+        .then_some(Trial { updated, working_revision: &outdated.revision })
+}
+
 /// The outdated pod in the worst state goes first, and among equals the one with the highest number.
 pub(super) fn next(pods: &[Pod]) -> Step {
+    if let Some(trial) = trial(pods) {
+        return Step::WaitFor(trial.updated.clone());
+    }
     let Some(next) = pods.iter().rev().filter(|pod| pod.is_outdated).min_by_key(|pod| pod.state) else {
         return pods.iter().find(|pod| pod.state < State::Ready).cloned().map_or(Step::Done, Step::WaitFor);
     };
@@ -103,11 +130,16 @@ mod tests {
             ([old(Available), old(Available), new(Ready)], "waiting until 2 has been ready"),
             ([old(Stopped), old(Stopped), new(Running)], "replacing 1"),
             ([new(Running), new(Available), new(Available)], "waiting until 0 is ready"),
+            ([old(Stopped), old(Available), new(Stopped)], "waiting until 2 is ready"),
+            ([old(Stopped), old(Running), new(Running)], "waiting until 2 is ready"),
+            ([old(Stopped), old(Stopped), new(Stopped)], "waiting until 2 is ready"),
+            ([old(Stopped), old(Available), new(Available)], "replacing 0"),
             ([new(Ready); 3], "all pods"),
         ] {
             let pod = |at: usize| Pod {
                 name: at.to_string(),
                 uid: String::new(),
+                revision: String::new(),
                 is_outdated: states[at].0,
                 state: states[at].1,
             };
