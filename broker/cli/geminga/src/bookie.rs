@@ -29,22 +29,43 @@ pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
         return crate::bookie_inspect::main(args);
     }
     let mut config = load(&args)?;
-    let _telemetry = telemetry::start(&telemetry::Settings {
+    let _telemetry = telemetry::start(&telemetry_settings(&config))?;
+    process::raise_open_files();
+    let limit = prepare(&mut config, &args)?;
+    run_main(&process::server_runtime(config.threads)?, run(config, limit))
+}
+
+/// Checks the settings for `check-config`.
+pub(crate) fn check(file: &Path) -> anyhow::Result<()> {
+    let args = BookieArgs { config: Some(file.to_owned()), ..BookieArgs::default() };
+    let mut config = load(&args)?;
+    telemetry::check(&telemetry_settings(&config))?;
+    prepare(&mut config, &args)?;
+    config.node(&process::absolute(&config.data_dir)?)?;
+    config.metadata.validate()?;
+    process::runtime(config.threads).map(drop)
+}
+
+fn telemetry_settings(config: &Config) -> telemetry::Settings<'_> {
+    telemetry::Settings {
         role: "bookie",
         cluster: &config.cluster,
         instance: telemetry::Instance::Id(&config.store.id),
         log: &config.log,
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,
-    })?;
+    }
+}
+
+/// Derives the remaining settings, and validates all. It may log.
+fn prepare(config: &mut Config, args: &BookieArgs) -> anyhow::Result<Option<MemoryLimit>> {
     let limit = MemoryLimit::detect(args.config.as_deref())?;
     if let Some(limit) = &limit {
         limit.fit_store("bookie.store", &mut config.store);
     }
-    process::raise_open_files();
     config.validate()?;
     process::check_advertised(config.bind, &config.advertised, "'bookie.advertised' (--advertised)")?;
-    run_main(&process::server_runtime(config.threads)?, run(config, limit))
+    Ok(limit)
 }
 
 fn load(args: &BookieArgs) -> anyhow::Result<Config> {

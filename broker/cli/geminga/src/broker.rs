@@ -31,32 +31,52 @@ use geminga_common::metrics::{self, Labels};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{TaskGroup, run_main};
 use geminga_common::zones::ZoneTraffic;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Runs the broker until SIGTERM or SIGINT.
 pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     let mut config = load(&args)?;
-    config.service.cluster.clone_from(&config.cluster);
-    let _telemetry = telemetry::start(&telemetry::Settings {
+    let _telemetry = telemetry::start(&telemetry_settings(&config))?;
+    process::raise_open_files();
+    prepare(&mut config, &args)?;
+    run_main(&process::server_runtime(config.threads)?, run(config))
+}
+
+/// Checks the settings for `check-config`.
+pub(crate) fn check(file: &Path) -> anyhow::Result<()> {
+    let args = BrokerArgs { config: Some(file.to_owned()), ..BrokerArgs::default() };
+    let mut config = load(&args)?;
+    telemetry::check(&telemetry_settings(&config))?;
+    prepare(&mut config, &args)?;
+    config.metadata.validate()?;
+    process::runtime(config.threads).map(drop)
+}
+
+fn telemetry_settings(config: &Config) -> telemetry::Settings<'_> {
+    telemetry::Settings {
         role: "broker",
         cluster: &config.cluster,
         instance: telemetry::Instance::Address(&config.advertised_host, config.ports.pulsar()),
         log: &config.log,
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,
-    })?;
+    }
+}
+
+/// Derives the remaining settings, and validates all. It may log.
+fn prepare(config: &mut Config, args: &BrokerArgs) -> anyhow::Result<()> {
+    config.service.cluster.clone_from(&config.cluster);
     config.service.is_message_size_explicit =
         config::is_set(&config::read_table(args.config.as_deref())?, "broker.service.max_message_size");
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())? {
         limit.fit_broker("broker.service", &mut config.service);
         limit.fit_offload("broker.offload", &mut config.offload);
     }
-    process::raise_open_files();
     config.client_ports().validate()?;
     config::check_auth_table(&config.client_ports(), "standalone", args.config.as_deref())?;
-    config.validate()?;
-    run_main(&process::server_runtime(config.threads)?, run(config))
+    config.validate()
 }
 
 fn load(args: &BrokerArgs) -> anyhow::Result<Config> {

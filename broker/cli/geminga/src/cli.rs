@@ -41,6 +41,16 @@ pub(crate) enum Command {
     /// Show the configuration keys.
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Check a configuration file as a server would at its start, together with the environment variables.
+    ///
+    /// It writes nothing and connects to nothing. It does not test ports, disks or the key files for clients.
+    CheckConfig {
+        /// The configuration file.
+        file: PathBuf,
+        /// Check only this role's values. Default: each role that has a table in the file.
+        #[arg(long)]
+        role: Option<Role>,
+    },
     /// Replace the outdated pods of Kubernetes StatefulSets, one at a time. The Helm chart runs this.
     #[command(hide = true)]
     Rollout(crate::rollout::Args),
@@ -83,8 +93,19 @@ pub(crate) enum Role {
     Bookie,
 }
 
+impl Role {
+    /// The name of the subcommand and of the table.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Standalone => "standalone",
+            Self::Broker => "broker",
+            Self::Bookie => "bookie",
+        }
+    }
+}
+
 /// Flags of `standalone`. They override `GEMINGA_STANDALONE_<KEY>` and the configuration file.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct StandaloneArgs {
     /// Directory for all data, created if it is missing. Default `data`.
     #[arg(long)]
@@ -125,7 +146,7 @@ pub(crate) struct StandaloneArgs {
 }
 
 /// Flags of `broker`. They override `GEMINGA_BROKER_<KEY>` and the configuration file.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct BrokerArgs {
     /// Name of the cluster. Default `standalone`.
     #[arg(long)]
@@ -173,7 +194,7 @@ pub(crate) struct BrokerArgs {
 }
 
 /// Flags of `bookie`. They override `GEMINGA_BOOKIE_<KEY>` and the configuration file.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct BookieArgs {
     /// An offline tool to run instead of the bookie.

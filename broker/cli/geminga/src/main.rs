@@ -8,6 +8,7 @@ mod bookie_inspect;
 mod broker;
 mod broker_link;
 mod cgroup;
+mod check_config;
 mod cli;
 mod cluster;
 mod cluster_level;
@@ -28,6 +29,7 @@ mod secure;
 mod standalone;
 mod storage;
 mod storage_args;
+mod systemd;
 mod telemetry;
 mod token;
 
@@ -47,6 +49,7 @@ fn main() -> std::process::ExitCode {
         cli::Command::Perf(args) => geminga_perf::run(args),
         cli::Command::Token(command) => token::main(command),
         cli::Command::Config(cli::ConfigCommand::Print { role }) => reference::print_config(role),
+        cli::Command::CheckConfig { file, role } => check_config::main(&file, role),
         cli::Command::Rollout(args) => rollout::main(&args),
         cli::Command::Docs { page } => reference::print_page(page),
         cli::Command::Completions { shell } => completions(shell),
@@ -61,7 +64,7 @@ fn exit_code(outcome: anyhow::Result<std::process::ExitCode>) -> std::process::E
             // Print one line, never a backtrace.
             let _stderr_may_be_closed =
                 writeln!(std::io::stderr(), "{}", log_format::fatal(&failure::line(&error)));
-            std::process::ExitCode::FAILURE
+            systemd::exit_status(&error)
         }
     }
 }

@@ -67,6 +67,11 @@ fn is_set(path: &Path) -> bool {
 }
 
 impl Settings {
+    /// Checks the values and reads the key files, without connecting.
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
+        self.etcd().map(drop)
+    }
+
     fn etcd(&self) -> anyhow::Result<Config> {
         let endpoints = self.url.strip_prefix("etcd:").with_context(|| {
             format!("GM-6004: metadata.url is `{}`; expected etcd:http://host:port", self.url)

@@ -1,7 +1,7 @@
 //! Start-up and shutdown steps that all server roles share: logging, runtime, listeners and signals.
 
 use crate::log_format::{self, EscapedFields, LogFormat};
-use crate::{failure, moved_log_targets};
+use crate::{failure, moved_log_targets, systemd};
 use anyhow::Context as _;
 use geminga_broker::{AUDIT_TARGET, Broker};
 use geminga_common::connections::ConnectionLimits;
@@ -52,14 +52,7 @@ pub(crate) fn start_log_with_spans(
     spans: Option<Box<dyn Layer<Registry> + Send + Sync>>,
 ) -> anyhow::Result<()> {
     log_format::IN_USE.get_or_init(|| format);
-    let current = moved_log_targets::follow(directives);
-    let filter = tracing_subscriber::EnvFilter::try_new(&current).map_err(|error| {
-        let help = "pass `info`, or directives such as `warn,geminga_broker=debug`";
-        failure::coded(
-            Code::CONFIG_INVALID,
-            format_args!("'log' is `{directives}`, which is not a valid log filter ({error}); {help}"),
-        )
-    })?;
+    let filter = log_filter(directives)?;
     // The audit log stays on at any log level, unless a directive names it.
     let filter = match directives.contains(AUDIT_TARGET) {
         true => filter,
@@ -81,7 +74,7 @@ pub(crate) fn start_log_with_spans(
             Registry::default().with(spans.and_then(log)).init();
         }
     }
-    for target in unknown_targets(&current) {
+    for target in unknown_targets(&moved_log_targets::follow(directives)) {
         let own = LOG_CRATES.join(", ");
         tracing::warn!(
             target,
@@ -89,6 +82,16 @@ pub(crate) fn start_log_with_spans(
         );
     }
     Ok(())
+}
+
+pub(crate) fn log_filter(directives: &str) -> anyhow::Result<tracing_subscriber::EnvFilter> {
+    tracing_subscriber::EnvFilter::try_new(moved_log_targets::follow(directives)).map_err(|error| {
+        let help = "pass `info`, or directives such as `warn,geminga_broker=debug`";
+        failure::coded(
+            Code::CONFIG_INVALID,
+            format_args!("'log' is `{directives}`, which is not a valid log filter ({error}); {help}"),
+        )
+    })
 }
 
 /// The crates that log. A log target starts with one of these names.
@@ -162,11 +165,12 @@ pub(crate) fn connection_limits() -> ConnectionLimits {
     limits
 }
 
-/// Prints the `ready:` line that scripts wait for to standard output. The server keeps running if that fails.
+/// Prints the `ready:` line that scripts wait for, and notifies systemd. The server keeps running if that fails.
 pub(crate) fn print_ready(line: std::fmt::Arguments<'_>) {
     if let Some(notice) = geminga_common::build_profile::unoptimised_notice() {
         tracing::warn!("{notice}");
     }
+    systemd::notify_ready();
     let mut out = std::io::stdout().lock();
     if let Err(error) = writeln!(out, "ready: {line}").and_then(|()| out.flush()) {
         tracing::warn!(%error, "cannot write the ready line to standard output; serving anyway: {line}");
@@ -256,10 +260,11 @@ pub(crate) async fn listen(bind: IpAddr, port: u16) -> anyhow::Result<TcpListene
                  Stop that process, or choose another port (0 picks a free one)"
             ),
         ),
-        _ => failure::coded(
-            Code::CONFIG_INVALID,
-            format_args!("cannot listen on {address}: {error}; correct 'bind' and the port"),
-        ),
+        _ => {
+            let code = Code::CONFIG_INVALID;
+            let text = format!("{code}: cannot listen on {address}: {error}; correct 'bind' and the port");
+            anyhow::Error::new(error).context(text)
+        }
     })
 }
 

@@ -40,14 +40,42 @@ const LEASE: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Runs the server until SIGTERM or SIGINT.
 pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     let mut config = load(&args)?;
-    let _telemetry = telemetry::start(&telemetry::Settings {
+    let _telemetry = telemetry::start(&telemetry_settings(&config))?;
+    process::raise_open_files();
+    let dir = process::absolute(&config.data_dir)?;
+    let generated = prepare(&mut config, &args, &dir)?;
+    let outcome = run_main(&process::server_runtime(config.threads)?, run(config, &dir, generated));
+    outcome.map_err(|error| failure::explain(error, &dir))
+}
+
+/// Checks the settings for `check-config`.
+pub(crate) fn check(file: &Path) -> anyhow::Result<()> {
+    let args = StandaloneArgs { config: Some(file.to_owned()), ..StandaloneArgs::default() };
+    let mut config = load(&args)?;
+    telemetry::check(&telemetry_settings(&config))?;
+    let dir = process::absolute(&config.data_dir)?;
+    prepare(&mut config, &args, &dir)?;
+    config.bookie.config(dir.join("bookie"), &config.broker.cluster, config.broker.max_message())?;
+    process::runtime(config.threads).map(drop)
+}
+
+fn telemetry_settings(config: &Config) -> telemetry::Settings<'_> {
+    telemetry::Settings {
         role: "standalone",
         cluster: &config.broker.cluster,
         instance: telemetry::Instance::Address(&config.advertised_host, config.ports.pulsar()),
         log: &config.log,
         log_format: config.log_format,
         otlp_endpoint: &config.otlp_endpoint,
-    })?;
+    }
+}
+
+/// Derives the remaining settings, and validates all. It may log.
+fn prepare(
+    config: &mut Config,
+    args: &StandaloneArgs,
+    dir: &Path,
+) -> anyhow::Result<Option<secure::Defaults>> {
     let file = config::read_table(args.config.as_deref())?;
     config.broker.is_message_size_explicit = config::is_set(&file, "standalone.broker.max_message_size");
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())?.map(MemoryLimit::halved) {
@@ -55,14 +83,12 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
         limit.fit_offload("standalone.offload", &mut config.offload);
         limit.fit_store("standalone.bookie", &mut config.bookie);
     }
-    process::raise_open_files();
-    let dir = process::absolute(&config.data_dir)?;
-    let generated = config.secure.then(|| secure::Defaults::apply(&dir, &mut config.tls, &mut config.auth));
-    if !config.auth.is_enabled() && SecurityDir::within(&dir).exists() {
+    let generated = config.secure.then(|| secure::Defaults::apply(dir, &mut config.tls, &mut config.auth));
+    if !config.auth.is_enabled() && SecurityDir::within(dir).exists() {
         tracing::warn!("this data directory was used with --secure, but authentication is off now");
     }
     if config.all_protocols {
-        open_usual_ports(&mut config, &args, &file)?;
+        open_usual_ports(config, args, &file)?;
     }
     config.client_ports().validate()?;
     config::check_auth_table(&config.client_ports(), "broker", args.config.as_deref())?;
@@ -73,8 +99,7 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     config.offload.validate().map_err(|error| {
         failure::coded(Code::CONFIG_INVALID, format_args!("[standalone.offload] {error}"))
     })?;
-    let outcome = run_main(&process::server_runtime(config.threads)?, run(config, &dir, generated));
-    outcome.map_err(|error| failure::explain(error, &dir))
+    Ok(generated)
 }
 
 fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {

@@ -78,13 +78,9 @@ impl Drop for Telemetry {
 
 /// Starts the log, and the export of spans if an endpoint is set. Call it outside an async runtime.
 pub(crate) fn start(settings: &Settings<'_>) -> anyhow::Result<Telemetry> {
-    let env = &|name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    check(settings)?;
+    let env = &variable;
     let url = traces_url(settings.otlp_endpoint, env);
-    if let Err(reason) = &url
-        && !settings.otlp_endpoint.is_empty()
-    {
-        return Err(failure::coded(Code::CONFIG_INVALID, format_args!("[{}] {reason}", settings.role)));
-    }
     let export = url.and_then(|url| url.map(|url| Ok((provider(settings, &url, env)?, url))).transpose());
     let (provider, url) = match export {
         Ok(Some(export)) => export,
@@ -105,6 +101,20 @@ pub(crate) fn start(settings: &Settings<'_>) -> anyhow::Result<Telemetry> {
     tracing::info!(endpoint = %url, "exporting traces");
     warn_of_ignored_values(env);
     Ok(Telemetry(Some(provider)))
+}
+
+/// Refuses the settings that would prevent a start.
+pub(crate) fn check(settings: &Settings<'_>) -> anyhow::Result<()> {
+    if let Err(reason) = traces_url(settings.otlp_endpoint, &variable)
+        && !settings.otlp_endpoint.is_empty()
+    {
+        return Err(failure::coded(Code::CONFIG_INVALID, format_args!("[{}] {reason}", settings.role)));
+    }
+    process::log_filter(settings.log).map(drop)
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// The specification replaces an invalid value with the default, and asks for a warning.

@@ -4,7 +4,7 @@ use super::keys::{KEYS, Key, KeyKind};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use toml::Value;
 
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct PortArgs {
     /// Port of the Pulsar protocol; 0 picks a free port. Default 6650.
     #[arg(long)]
@@ -45,7 +45,7 @@ fn port_value(port: Option<u16>) -> Option<Value> {
 }
 
 /// The value of the flag for each of [`KEYS`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct ProtocolArgs(Vec<(&'static str, Option<Value>)>);
 
 impl Args for ProtocolArgs {

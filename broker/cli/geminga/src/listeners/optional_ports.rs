@@ -97,7 +97,8 @@ impl OptionalPorts<'_> {
         // With `all_protocols`, the user has not named the port, so the error names its flag.
         let bind = async |port: i32, has_tls: bool| match u16::try_from(port) {
             Ok(port) => process::listen(ip, port).await.map(Some).map_err(|error| {
-                anyhow::anyhow!("{error}. {} sets this port", self.protocol.port_flag(has_tls))
+                let text = format!("{error}. {} sets this port", self.protocol.port_flag(has_tls));
+                error.context(text)
             }),
             Err(_) => Ok(None),
         };

@@ -3,7 +3,7 @@
 //! Keys and defaults come from serialising each role's default configuration, as they do in the loader.
 //! Descriptions are the fields' doc comments, which `schemars` copies into a JSON schema.
 
-use super::{name_of, row, table_head};
+use super::{row, table_head};
 use crate::cli::Role;
 use anyhow::{Context as _, Result};
 use schemars::JsonSchema;
@@ -97,7 +97,7 @@ fn sections(roles: &[Role]) -> Result<Vec<Section>> {
             Role::Broker => reflect::<crate::config::broker::Config>()?,
             Role::Bookie => reflect::<crate::config::bookie::Config>()?,
         };
-        let path = name_of(role);
+        let path = role.name().to_owned();
         let description = format!("Settings of `geminga {path}`.");
         add_sections(&mut sections, Section { path, description, keys: Vec::new() }, defaults, &schema)?;
     }
