@@ -25,6 +25,8 @@ imagePullSecrets: []
 # Runs a pod that updates a bookie or etcd member only while all others are ready. It needs a Role, and an image of release
 # 0.3 or later. If false, Kubernetes updates them, and may stop one while another is down.
 gatedRollout: true
+# Before an upgrade changes anything, a pod with the new image checks the new settings.
+checkConfig: true
 
 # TLS for clients. It closes the brokers' plain ports, unless plainPorts is set.
 tls:
@@ -193,6 +195,10 @@ backup:
   endpoint: ""
   # The number of backups that stay.
   keep: 30
+  # When a second job reads and checks the whole of the newest backup. "" turns that off.
+  verifySchedule: "@weekly"
+  # A job fails after this time. 0 sets no limit.
+  deadlineSeconds: 86400
   # A secret whose keys become environment variables, or a service account that may write to the bucket.
   credentialsSecretName: ""
   serviceAccountName: ""
@@ -200,6 +206,8 @@ backup:
   tokenSecretName: ""
   # More flags of `geminga backup create`, such as --refer-to-offloaded.
   extraArgs: []
+  podAnnotations: {}
+  podLabels: {}
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 

@@ -8,6 +8,8 @@ import ssl
 import subprocess
 from pathlib import Path
 
+import yaml
+
 from . import compose
 from .clients import Client, offload, request
 from .kubernetes import UNVERIFIED, ApiServer, Namespace, matches
@@ -89,6 +91,7 @@ def refused(message: str, *arguments: str | Path) -> None:
 def check_values() -> None:
     for values in (TRIAL, SECURE):
         run("helm", "lint", "--strict", CHART, values)
+    run("helm", "lint", "--strict", CHART, SECURE, f"--values={CHART}/examples/small.yaml")
     refused("or set insecure=true", "template", "geminga", CHART)
     refused("Choose another release name", "template", "a" * 40, CHART, SECURE)
     for values, message in REFUSED.items():
@@ -159,13 +162,14 @@ def plain_release(installer: Installer) -> None:
     config = installer.values("config", {"broker": {"config": {"service": {"ledger_entries": 2_000_000}}}})
     installer.install("try", "plain", TRIAL, config, "--set=serviceMonitor.enabled=true")
     assert b"service.ledger_entries = 2000000\n" in installer.api.data("plain", "configmaps", "try-geminga-broker")["broker.toml"]
+    assert "etcd_compaction" not in run("helm", "get", "manifest", "try", "--namespace=plain")
     pods = installer.start("plain")
     pods.expose(next(each for each in pods.services if each["metadata"]["name"] == "try-geminga-broker"), "127.0.0.1")
     Client("pulsar://localhost:6650", "http://localhost:8080").round_trip("plain")
     scrape(installer.api, pods)
     pods.stop()
 
-    upgrade = ["upgrade", "try", CHART, "--namespace=plain", TRIAL]
+    upgrade = ["upgrade", "try", CHART, "--namespace=plain", TRIAL, "--no-hooks"]
     refused("A cluster cannot be renamed", *upgrade, "--set=cluster=other")
     refused("cannot change its members", *upgrade, "--set=etcd.replicas=3")
     refused("cannot change its members", *upgrade, "--set=clusterTls.secretName=nodes")
@@ -176,11 +180,24 @@ def plain_release(installer: Installer) -> None:
     )
 
 
+def checks_before_an_upgrade(installer: Installer, pods: Namespace) -> None:
+    """Runs the hooks of an upgrade with a misspelt key."""
+    upgrade = ["upgrade", "geminga", CHART, f"--namespace={pods.name}", "--reuse-values", "--dry-run=server", "--output=json"]
+    hooks = json.loads(run("helm", *upgrade, "--set=bookie.config.store.write_cahce=32MiB"))["hooks"]
+    assert len(hooks) == 2
+    for hook in hooks:
+        container = pods.create_pod({"spec": {"template": yaml.safe_load(hook["manifest"])}}, f"{hook['name']}-0").container
+        done = subprocess.run([*installer.sandbox.arguments(container), *container.command], capture_output=True, text=True)
+        status, text = (1, "write_cahce") if hook["name"].endswith("bookie") else (0, "are valid")
+        assert done.returncode == status and text in done.stdout + done.stderr, done
+
+
 def secure_release(installer: Installer) -> None:
     """examples/secure.yaml with three etcd members, used from outside through one address."""
     installer.install("geminga", "secure", SECURE, "--set=external.enabled=true,serviceMonitor.enabled=true")
     installer.make_secrets("geminga", "secure")
     pods = installer.start("secure")
+    checks_before_an_upgrade(installer, pods)
     address = installer.sandbox.address()
     pods.expose(next(each for each in pods.services if each["spec"]["type"] == "LoadBalancer"), address)
     installer.sandbox.host_names.write_text(f"{address} pulsar.example\n")
@@ -230,6 +247,7 @@ def external_release(installer: Installer, bucket: Container, keys: dict[str, st
             "endpoint": "http://s3:8333",
             "credentialsSecretName": "s3",
             "tokenSecretName": "admin",
+            "podLabels": {"team": "storage"},
         },
     }
     installer.install("second", "external", SECURE, installer.values("external", values))
@@ -251,9 +269,13 @@ def external_release(installer: Installer, bucket: Container, keys: dict[str, st
     offload(sandbox, broker, "inside-0", f"--http={client.http}", "--tls-ca-file=/run/geminga/tls/ca.crt")
 
     # The broker's container has the same files and variables as the job's.
-    (job,) = json.loads(installer.api.call("apis/batch/v1/namespaces/external/cronjobs"))["items"]
-    (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-    sandbox.execute(broker, "geminga", *container["args"])
+    jobs = json.loads(installer.api.call("apis/batch/v1/namespaces/external/cronjobs"))["items"]
+    for job, command in zip(jobs, ("create", "verify"), strict=True):
+        spec = job["spec"]["jobTemplate"]["spec"]
+        assert spec["activeDeadlineSeconds"] == 86400 and spec["template"]["metadata"]["labels"]["team"] == "storage"
+        (container,) = spec["template"]["spec"]["containers"]
+        assert container["args"][1] == command
+        sandbox.execute(broker, "geminga", *container["args"])
     listed = sandbox.execute(broker, "geminga", "backup", "list", "s3://geminga/backups", "--endpoint=http://s3:8333", "-o=json")
     assert len(json.loads(listed)) == 1, listed
     pods.stop()

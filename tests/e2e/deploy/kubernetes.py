@@ -164,7 +164,7 @@ class Namespace:
         for mount in spec["volumeMounts"]:
             volume = next(volume for volume in volumes if volume["name"] == mount["name"])
             target = container.files if mount.get("readOnly") else container.volumes
-            target[mount["mountPath"]] = self.volume(container.name, volume)
+            target[mount["mountPath"]] = self.volume(container.name, volume, template["metadata"])
         return Pod(labels, spec, container)
 
     def environment(self, pod: Object, name: str, address: str) -> dict[str, str]:
@@ -188,12 +188,16 @@ class Namespace:
             )
         return variables
 
-    def volume(self, pod: str, volume: Object) -> Path:
+    def volume(self, pod: str, volume: Object, metadata: Object) -> Path:
         directory = self.sandbox.directory(f"volumes/{pod}/{volume['name']}")
         if "emptyDir" in volume:
             return directory
         if "persistentVolumeClaim" in volume:
             (directory / "lost+found").mkdir()
+            return directory
+        if "downwardAPI" in volume:
+            for item in volume["downwardAPI"]["items"]:
+                (directory / item["path"]).write_text(metadata["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]])
             return directory
         source = (
             ("secrets", volume["secret"]["secretName"]) if "secret" in volume else ("configmaps", volume["configMap"]["name"])

@@ -30,7 +30,7 @@ class Release:
         self.sandbox, self.api = sandbox, api
 
     def helm(self, command: str, *arguments: object) -> None:
-        run("helm", command, "geminga", *arguments, "--namespace", NAMESPACE)
+        run("helm", command, "geminga", *arguments, "--namespace", NAMESPACE, "--no-hooks")
 
     def pods(self) -> dict[str, Object]:
         return {pod["metadata"]["name"]: pod for pod in self.api.items(NAMESPACE, "pods")}
@@ -87,6 +87,21 @@ class Release:
         wait_until(lambda: self.with_label("new") == first, "only the pods that were down are replaced")
         assert len(self.with_label("old")) == 4
 
+    def loses_pods_during_a_stalled_update(self) -> None:
+        def is_held() -> bool:
+            statuses = [each["status"] for each in self.api.items(NAMESPACE, "statefulsets")]
+            return all(it["currentRevision"] != it["updateRevision"] for it in statuses)
+
+        crashed, deleted = "geminga-bookie-0", "geminga-bookie-1"
+        self.report(crashed, False, state="waiting")
+        wait_until(is_held, "new pods get the working revision")
+        self.api.call(f"{CORE}/pods/{deleted}", {"gracePeriodSeconds": 0}, "DELETE")
+        successor = wait_until(lambda: self.pods().get(deleted), "the pod is created again")
+        assert 'log = "warn"' in successor["metadata"]["annotations"]["geminga/config"]
+        assert {crashed, deleted} <= self.with_label("new")
+        for name in (crashed, deleted):
+            self.report(name, True)
+
 
 def labels(value: str) -> str:
     return f"--set=etcd.replicas=3,etcd.podLabels.step={value},bookie.podLabels.step={value}"
@@ -114,7 +129,9 @@ def check(sandbox: Sandbox) -> None:
     # Left to itself, Kubernetes would now stop the last pod of each set too.
     release.report("geminga-bookie-0", False)
     release.report("geminga-etcd-0", False, state="waiting")
-    release.helm("upgrade", CHART, "--reuse-values", labels("new"))
+    shared = api.data(NAMESPACE, "configmaps", "geminga-bookie")
+    release.helm("upgrade", CHART, "--reuse-values", labels("new"), "--set=log=warn")
+    assert api.data(NAMESPACE, "configmaps", "geminga-bookie") == shared, "the old pods' configuration has changed"
     wait_until(
         lambda: all(each["status"]["observedGeneration"] == 2 for each in api.items(NAMESPACE, "statefulsets")),
         "the update is seen",
@@ -134,6 +151,7 @@ def check(sandbox: Sandbox) -> None:
     release.helm("upgrade", CHART, TRIAL, labels("broken"))
     rollout = release.start_rollout("containers")
     wait_until(lambda: release.with_label("broken") == {f"{each}-2" for each in SETS}, "the last pods are replaced")
+    release.loses_pods_during_a_stalled_update()
     release.helm("rollback")
     wait_until(lambda: not release.with_label("broken"), "the broken pods are replaced")
     release.complete("new")

@@ -21,7 +21,6 @@ empty are left out. Values are written as JSON, because toToml writes the intege
 {{- $role := last . }}
 {{- $fixed := print (include "geminga.nodeKeys" $) (include (printf "geminga.%sKeys" $role) $) | fromYaml }}
 {{- $keys := dict "metadata.start_timeout_ms" 300000 }}
-{{- if and (eq $role "broker") $.Values.etcd.bundled }}{{ $_ := set $keys "etcd_compaction.mode" "off" }}{{ end }}
 {{- include "geminga.flatten" (list $keys "" (get $.Values $role).config) }}
 {{- range $key, $value := $fixed }}
   {{- if hasKey $keys $key }}
@@ -44,6 +43,31 @@ env_prefix = {{ include "geminga.storePrefix" $store | quote }}
 {{- end }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/*
+A copy of a role's configuration, for other workloads. Takes (list ROOT ROLE). The pods of chart 0.3 and earlier read it, so it does
+not change while one of them exists.
+*/}}
+{{- define "geminga.configMap" -}}
+{{- $ := first . }}
+{{- $selector := include "geminga.selector" . | fromYaml }}
+{{- $data := dict (print (last .) ".toml") (print (include "geminga.config" .) "\n") }}
+{{- with lookup "v1" "ConfigMap" $.Release.Namespace (printf "%s-%s" (include "geminga.name" $) (last .)) }}
+  {{- $installed := .data }}
+  {{- range (lookup "v1" "Pod" $.Release.Namespace "").items }}
+    {{- $isEarlier := empty (dig "metadata" "annotations" "geminga/config" "" .) }}
+    {{- $labels := .metadata.labels | default dict }}
+    {{- range $key, $value := $selector }}{{ $isEarlier = and $isEarlier (eq (get $labels $key) $value) }}{{ end }}
+    {{- if $isEarlier }}{{ $data = $installed }}{{ end }}
+  {{- end }}
+{{- end -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "geminga.metadata" . | nindent 2 }}
+data:
+  {{- toYaml $data | nindent 2 }}
 {{- end }}
 
 {{/* The prefix of the environment variables of a named object store. */}}

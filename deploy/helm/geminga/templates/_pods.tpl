@@ -37,13 +37,13 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* The labels and annotations of a pod. Takes (list ROOT COMPONENT CONFIGURATION); a new configuration restarts the pods. */}}
+{{/* The labels and annotations of a pod. Takes (list ROOT COMPONENT CONFIGURATION); each revision of a pod carries its own configuration. */}}
 {{- define "geminga.podMetadata" -}}
 {{- $values := get (first .).Values (index . 1) }}
-{{- $checksum := dict }}
-{{- with last . }}{{ $_ := set $checksum "checksum/config" (sha256sum .) }}{{ end -}}
+{{- $own := dict }}
+{{- with last . }}{{ $_ := set $own "geminga/config" . }}{{ end -}}
 labels: {{ merge (include "geminga.selector" (slice . 0 2) | fromYaml) $values.podLabels | toJson }}
-annotations: {{ merge $checksum $values.podAnnotations | toJson }}
+annotations: {{ merge $own $values.podAnnotations | toJson }}
 {{- end }}
 
 {{- define "geminga.containerSecurity" -}}
@@ -92,7 +92,9 @@ securityContext:
 
 {{- define "geminga.volumes" -}}
 - name: config
-  configMap: {name: {{ include "geminga.name" (first .) }}-{{ last . }}}
+  downwardAPI:
+    items:
+      - {path: {{ last . }}.toml, fieldRef: {fieldPath: "metadata.annotations['geminga/config']"}}
 {{- range $directory, $secret := include "geminga.secrets" . | fromYaml }}
 - name: {{ $directory }}
   secret: {secretName: {{ quote $secret }}, defaultMode: 0440}

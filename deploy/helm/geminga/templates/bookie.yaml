@@ -3,13 +3,7 @@
 {{- $config := include "geminga.config" $bookie }}
 {{- $values := .Values.bookie }}
 {{- $name := printf "%s-bookie" (include "geminga.name" .) }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "geminga.metadata" $bookie | nindent 2 }}
-data:
-  bookie.toml: |
-    {{- $config | nindent 4 }}
+{{ include "geminga.configMap" $bookie }}
 ---
 apiVersion: v1
 kind: Service

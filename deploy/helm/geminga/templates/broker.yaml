@@ -8,13 +8,7 @@ metadata:
   {{- include "geminga.metadata" $broker | nindent 2 }}
   annotations: {{ toJson $values.serviceAccountAnnotations }}
 ---
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "geminga.metadata" $broker | nindent 2 }}
-data:
-  broker.toml: |
-    {{- $config | nindent 4 }}
+{{ include "geminga.configMap" $broker }}
 ---
 apiVersion: apps/v1
 kind: Deployment
