@@ -84,7 +84,7 @@ impl fmt::Display for Step {
 /// An update whose first pod is not available yet, so it may be broken.
 pub(super) struct Trial<'a> {
     updated: &'a Pod,
-    /// Pods that are lost meanwhile return with this revision.
+    /// Kubernetes creates missing pods from this revision.
     pub(super) working_revision: &'a str,
 }
 
