@@ -69,10 +69,11 @@ def test_key_shared_gives_each_key_to_one_consumer(server: Server, kafka: Kafka)
                 producer.flush(TIMEOUT_S)  # Also makes batches of one record.
         producer.flush(TIMEOUT_S)
         wait_until(lambda: sum(map(len, received.values())) == 1000, "all records have arrived")
-    for key in range(100):
-        shares = [[number for name, number in found if name == f"key-{key}"] for found in received.values()]
-        assert sorted(shares) == [[], list(range(key, 1000, 100))]
-    assert all(received.values()), "the partitions are spread over the consumers"
+        # Check before the client closes: the consumer that closes last gets the other's unacknowledged records.
+        for key in range(100):
+            shares = [[number for name, number in found if name == f"key-{key}"] for found in received.values()]
+            assert sorted(shares) == [[], list(range(key, 1000, 100))]
+        assert all(received.values()), "the partitions are spread over the consumers"
 
 
 def test_each_protocol_reads_offloaded_ledgers(server: Server, kafka: Kafka) -> None:
