@@ -19,8 +19,11 @@ from .support import Suite, argument_parser, run_suite
 VERSION, TESTS = "6.9.1", 63
 FEATURES = "admin-api"
 SOURCE = CACHE / f"pulsar-rs-{VERSION}"
-# This test asserts that the client's own consumer id is above 0, so another consumer must precede it in its process.
-RUN_BEFORE = {"reader::tests::reader": ["consumer::tests::schema_test"]}
+# These tests assert that the client's own consumer or producer id is above 0, so another must run first in their process.
+RUN_BEFORE = {
+    "reader::tests::reader": ["consumer::tests::schema_test"],
+    "producer::tests::test_round_robin_routing_policy": ["producer::tests::key_bytes_round_trip"],
+}
 
 
 def fetch() -> None:
