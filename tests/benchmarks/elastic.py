@@ -8,6 +8,7 @@ docs/internals/benchmarks.md has the method.
   steady    bundle moves on three brokers under steady load
   kill      publish gap after kill -9 of a broker; freeze: after SIGSTOP; stop: at SIGTERM; move: at a planned move
   failover  time from kill -9 until very many topics serve again, and the CPU time of each server meanwhile
+  zone      the same when a bookie is killed together with the broker
   create    topics created per second
   memory    memory per loaded topic, and the size of /metrics
 """
@@ -45,6 +46,8 @@ GAPS = {
     "stop": ("at SIGTERM", 0.3),
     "move": ("at a planned move", 0.3),
 }
+# The nodes that are killed, and the target in seconds.
+FAILOVERS = {"failover": (["broker-0"], 5), "zone": (["bookie-0", "broker-0"], 10)}
 # With its defaults, the client notices a silent broker only after 60 to 90 s, and its backoff then exceeds the lease.
 FREEZE_CLIENT = ["-keep-alive", "1s", "-max-backoff", "1s"]
 
@@ -102,6 +105,18 @@ class SteadyLoad:
     def __init__(self, process: subprocess.Popen[str], timeout: float) -> None:
         self.process, self.timeout = process, timeout
 
+    @classmethod
+    @contextlib.contextmanager
+    def started(cls, program: str | Path, flags: list[str], topics: list[str], timeout: float) -> Iterator["SteadyLoad"]:
+        command = [str(program), *flags, *(f"persistent://{topic}" for topic in topics)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                load = cls(process, timeout)
+                load.read_line()
+                yield load
+            finally:
+                process.kill()
+
     def read_line(self) -> str:
         assert self.process.stdout
         assert select.select([self.process.stdout], [], [], self.timeout)[0], f"a topic did not serve within {self.timeout} s"
@@ -136,17 +151,9 @@ class Benchmark:
         nodes.start_broker(name)
         log(f"{name} is ready: pid {nodes.running[name].pid}, {nodes.http_url(name)}")
 
-    @contextlib.contextmanager
-    def steady_load(self, url: str, *flags: str) -> Iterator[SteadyLoad]:
-        command = [str(tools.go_program("steady")), "-url", url, "-interval", f"{self.args.interval_ms}ms", *flags]
-        command += [f"persistent://{topic}" for topic in topic_names(self.args.topics)]
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
-            try:
-                load = SteadyLoad(process, self.args.timeout)
-                load.read_line()
-                yield load
-            finally:
-                process.kill()
+    def steady_load(self, url: str, *flags: str) -> contextlib.AbstractContextManager[SteadyLoad]:
+        options = ["-url", url, "-interval", f"{self.args.interval_ms}ms", *flags]
+        return SteadyLoad.started(tools.go_program("steady"), options, topic_names(self.args.topics), self.args.timeout)
 
     def owners(self, nodes: Cluster, asked: str = "broker-0") -> list[str]:
         """Looks up the owner of each steady topic."""
@@ -232,9 +239,10 @@ class Benchmark:
             status, answer = request(url, method, path, body)
             assert status == 204, f"{method} {path}: {status} {answer}"
 
-    def failover(self) -> Iterator[Row]:
+    def failover(self, part: str) -> Iterator[Row]:
+        victims, target = FAILOVERS[part]
         topics = topic_names(self.args.failover_topics)
-        with self.cluster("failover", brokers=1) as nodes, self.client(nodes.service_url("broker-0")) as first_client:
+        with self.cluster(part, brokers=1) as nodes, self.client(nodes.service_url("broker-0")) as first_client:
             self.make_room(nodes, len(topics))
             first_client.run(topics)
             # The second broker starts late, so that the first still has all topics when it is killed.
@@ -242,16 +250,18 @@ class Benchmark:
             time.sleep(min(3, self.args.warm_up))
             affected, _ = scrape(nodes, "broker-0")
             with self.client(nodes.service_url("broker-1"), concurrency=self.args.failover_concurrency) as client:
-                log("kill: broker-0")
-                survivors = ["broker-1", *nodes.names("bookie"), *nodes.names("etcd")]
+                log(f"kill: {victims}")
+                survivors = sorted(set(nodes.running) - set(victims))
                 before = {name: machine.cpu_seconds(nodes.pid(name)) for name in survivors}
                 killed = time.monotonic()
-                nodes.kill("broker-0")
+                for victim in victims:
+                    nodes.kill(victim)
                 run = client.run(topics)
                 seconds = time.monotonic() - killed
                 cpu = ", ".join(f"{name} {machine.cpu_seconds(nodes.pid(name)) - used:.2f} s" for name, used in before.items())
             notes = f"{affected} were on the killed broker; server CPU: {cpu}; {client.notes(run)}"
-            yield at_most(f"kill -9 until all of {len(topics)} topics serve again", seconds, 5, " s", notes)
+            what = f"kill -9 of {' and '.join(victims)} until all of {len(topics)} topics serve again"
+            yield at_most(what, seconds, target, " s", notes)
 
     def create(self) -> Iterator[Row]:
         count = self.args.create_topics
@@ -300,7 +310,7 @@ class Benchmark:
 PARTS: dict[str, Callable[[Benchmark], Iterator[Row]]] = {
     "share": Benchmark.share,
     **{event: functools.partial(Benchmark.gap, event=event) for event in GAPS},
-    "failover": Benchmark.failover,
+    **{part: functools.partial(Benchmark.failover, part=part) for part in FAILOVERS},
     "create": Benchmark.create,
     "steady": Benchmark.steady,
     "memory": Benchmark.memory,
@@ -320,7 +330,7 @@ def parse_arguments() -> argparse.Namespace:
         ("--warm-up", 10, "seconds between starting a load and measuring"),
         ("--join-seconds", 60, "time for the balancer after a broker joins, and before the steady part"),
         ("--steady-seconds", 300, "length of the steady part"),
-        ("--failover-topics", 10_000, "topics in the failover part"),
+        ("--failover-topics", 10_000, "topics in the failover and zone parts"),
         ("--failover-concurrency", 1000, "topics that reconnect at a time"),
         ("--create-topics", 10_000, "topics in each half of the create part"),
         ("--memory-topics", 100_000, "topics in the memory part"),

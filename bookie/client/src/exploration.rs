@@ -103,6 +103,7 @@ fn the_schedules_reach_the_rare_paths() {
         owners.resumed > 300 && owners.not_resumed > 300 && owners.acked_after_resuming > 300,
         "{owners:?}"
     );
+    assert!(owners.ended > 200, "{owners:?}");
     assert!(coverage.acked > 1000, "{coverage:?}");
     assert!(coverage.fenced_writers > 100, "{coverage:?}");
     assert!(coverage.changes > 100 && coverage.probed_out > 20, "{coverage:?}");
@@ -220,6 +221,31 @@ fn a_crash_amid_write_backs_leaves_no_entry_below_its_quorum() {
     w.check().unwrap();
 }
 
+/// A resumed writer replaces all members. Before its adds reach the new ones, its broker loads the topic again. Random
+/// schedules do not get there.
+fn reload_beside_a_resumed_writer() -> Result<(), String> {
+    let mut w = World::new(QuorumSpec::new(2, 2, 2).unwrap(), 2);
+    w.change_owner();
+    w.start_resuming(2);
+    w.deliver_everything();
+    w.append(1);
+    for bookie in 0..2 {
+        w.wipe_bookie(bookie);
+        w.deliver_adds_to(bookie);
+    }
+    w.deliver_all_but_adds();
+    w.start_resuming(2);
+    w.deliver_all_but_adds();
+    w.deliver_everything();
+    assert_eq!(w.acked(), Some(EntryId(0)));
+    w.check()
+}
+
+#[test]
+fn empty_new_members_do_not_end_a_ledger() {
+    assert_eq!(reload_beside_a_resumed_writer(), Ok(()));
+}
+
 #[cfg(feature = "museum")]
 mod museum {
     use super::*;
@@ -254,6 +280,8 @@ mod museum {
             InjectedBug::EqualTermCounts,
             InjectedBug::ChangeUnguarded,
             InjectedBug::RecoveryUnguarded,
+            InjectedBug::EndWithoutCoverage,
+            InjectedBug::EndBelowQuorum,
         ] {
             let _injected = inject(bug);
             let (seed, error) = first_failure(0..100_000, step_with_owners)
@@ -261,5 +289,11 @@ mod museum {
             println!("{bug:?}: caught at seed {seed}: {error}");
             assert!(["I1", "I2:", "I4"].iter().any(|label| error.starts_with(label)), "{bug:?}: {error}");
         }
+    }
+
+    #[test]
+    fn ending_on_new_members_is_caught() {
+        let _injected = inject(InjectedBug::EndOnNewMembers);
+        assert!(reload_beside_a_resumed_writer().unwrap_err().starts_with("I2"));
     }
 }

@@ -61,6 +61,12 @@ pub enum InjectedBug {
     ChangeUnguarded,
     /// A recovery closes a ledger without checking the ownership of the bundle.
     RecoveryUnguarded,
+    /// A ledger ends although the members that have not answered the fence form an ack quorum.
+    EndWithoutCoverage,
+    /// A ledger ends with an entry that lacks its ack quorum.
+    EndBelowQuorum,
+    /// A ledger ends on the answers of empty bookies, which a resumed writer may have added to the ensemble.
+    EndOnNewMembers,
 }
 
 impl Injectable for InjectedBug {}

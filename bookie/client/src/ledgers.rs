@@ -375,12 +375,14 @@ pub struct Recovered {
     pub lost: Vec<IdRange>,
 }
 
-/// An open ledger that a new owner continues.
+/// An open ledger that a new owner has taken over.
 pub struct Resumed {
     /// The writer. Its LAC is `last`.
     pub writer: Box<dyn Writer>,
     /// The last entry of the earlier writers, if any.
     pub last: Option<LastEntry>,
+    /// The writer refuses appends, so the ledger must close.
+    pub has_ended: bool,
 }
 
 /// The operations with which topics and cursor logs create, write, read, recover and delete their ledgers.
@@ -420,7 +422,7 @@ pub trait Ledgers: Send + Sync + 'static {
     }
     /// Returns the writer for a new ledger, once the transaction in `plan` has been committed at `revision`.
     fn writer(&self, plan: CreatePlan, revision: Revision, events: WriterEvents) -> Box<dyn Writer>;
-    /// Fences a ledger that a former owner left open, and returns a writer that continues it. Commit its close under the
+    /// Fences a ledger that a former owner left open, and returns a writer that continues or only closes it. Commit its close under the
     /// guard. Returns `None` if the ledger must be recovered instead.
     fn resume(
         &self,

@@ -161,6 +161,8 @@ fn exhaustive_search_finds_the_museum_bugs() {
         (InjectedBug::RecoveryUnguarded, WITH_RECOVERY),
         (InjectedBug::ResumeAfterChange, WITH_SPARE),
         (InjectedBug::ChangeUnguarded, WITH_SPARE),
+        (InjectedBug::EndWithoutCoverage, Bounds { entries: 1, faults: 2, ..RESUMING }),
+        (InjectedBug::EndBelowQuorum, RESUMING),
     ] {
         let _back = geminga_common::museum::inject(mutant);
         let found = explore(World::new(bounds), 3_000_000, 0, |_| ());

@@ -28,6 +28,8 @@ const RECOVERIES_MAX: usize = 4;
 enum Caller {
     Writer(usize),
     Recoverer(usize),
+    /// An attempt to resume that closes the ledger.
+    Resumer,
 }
 
 #[derive(Clone, Debug)]
@@ -100,6 +102,7 @@ pub(super) struct Coverage {
     pub(super) probed_out: u64,
     pub(super) resumed: u64,
     pub(super) not_resumed: u64,
+    pub(super) ended: u64,
     pub(super) acked_after_resuming: u64,
 }
 
@@ -115,6 +118,7 @@ impl Coverage {
         self.undecided += other.undecided;
         self.probed_out += other.probed_out;
         self.resumed += other.resumed;
+        self.ended += other.ended;
         self.not_resumed += other.not_resumed;
         self.acked_after_resuming += other.acked_after_resuming;
     }
@@ -405,6 +409,10 @@ impl World {
         self.deliver_where(|_| true);
     }
 
+    pub(super) fn deliver_all_but_adds(&mut self) {
+        self.deliver_where(|m| !matches!(m, Msg::Add(..)));
+    }
+
     /// Stops injecting faults and delivers all messages. The ledger must then close (invariant I20 of
     /// `docs/internals/ledger-protocol.md`).
     pub(super) fn settle(&mut self, rng: &mut Rng) -> Result<(), String> {
@@ -489,7 +497,7 @@ impl World {
                 self.writers[n].state.on_change(outcome, &mut out);
                 self.writer_effects(n, out);
             }
-            Msg::Settled(Caller::Recoverer(_), _) => {}
+            Msg::Settled(..) | Msg::Added(AddTag { caller: Caller::Resumer, .. }, _) => {}
         }
     }
 
@@ -498,7 +506,17 @@ impl World {
             return;
         };
         let Resumer { state, revision, epoch } = self.resumers[n].take().expect("it has just answered");
-        let resume::Verdict::Resume(last) = verdict else { return self.coverage.not_resumed += 1 };
+        let last = match verdict {
+            resume::Verdict::Resume(last) => last,
+            resume::Verdict::End(last) => {
+                self.coverage.ended += 1;
+                // Readers get these entries before the close commits.
+                self.acknowledge(last.map(|last| last.id), &state.record().fragments);
+                let closed = Box::new(state.closed(last));
+                return self.net.push(Msg::Txn(Caller::Resumer, closed, revision, owner(epoch).guard));
+            }
+            resume::Verdict::Recover => return self.coverage.not_resumed += 1,
+        };
         let record = state.record().clone();
         let limits = writer::Limits::default();
         let state = writer::State::resumed(record, revision, limits, state.term(), last);
@@ -521,6 +539,7 @@ impl World {
                 match caller {
                     Caller::Writer(_) => self.coverage.closed_by_writer += 1,
                     Caller::Recoverer(_) => self.coverage.closed_by_recovery += 1,
+                    Caller::Resumer => {}
                 }
                 self.check_closed(caller);
             }

@@ -138,6 +138,7 @@ struct Tracks {
     /// When [`Health::generation`] was last incremented.
     notified_at: Option<Instant>,
     backlogged: BTreeSet<BookieId>,
+    unreachable: BTreeSet<BookieId>,
 }
 
 /// How well a bookie keeps up with this process's adds.
@@ -195,6 +196,17 @@ impl Health {
             false => tracks.backlogged.remove(bookie),
         };
         self.any_backlogged.store(!tracks.backlogged.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Replaces the set of bookies that hold a lease, but do not answer this process's pings.
+    pub fn set_unreachable(&self, bookies: BTreeSet<BookieId>) {
+        self.tracks.lock().unreachable = bookies;
+    }
+
+    /// See [`Self::set_unreachable`].
+    #[must_use]
+    pub fn is_unreachable(&self, bookie: &BookieId) -> bool {
+        self.tracks.lock().unreachable.contains(bookie)
     }
 
     /// Returns whether any bookie has a backlog. It takes no lock.

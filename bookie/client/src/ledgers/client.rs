@@ -3,8 +3,8 @@
 
 use super::ids::IdBlocks;
 use super::{
-    CreateError, CreatePlan, LedgerView, Ledgers, ReadError, RecoverError, Recovered, Resumed, StoreFailure,
-    Target, Writer, WriterEvents, read,
+    ClosePlan, CreateError, CreatePlan, LedgerView, Ledgers, ReadError, RecoverError, Recovered, Resumed,
+    StoreFailure, Target, Writer, WriterEvents, read,
 };
 use crate::entry::Entry;
 use crate::ownership::Ownership;
@@ -94,6 +94,16 @@ impl Inner {
                 Err(MetaError::Invalid("cannot decode the ledger record"))
             }
         }
+    }
+
+    /// Plans to store the closed `record` over revision `over`. Only a ledger that needs repair keeps its record.
+    pub(crate) fn plan_close(&self, record: LedgerRecord, over: Revision) -> ClosePlan {
+        let record = LedgerRecord { op_id: self.op_id(), ..record };
+        let closed = record.closed().expect("the record is closed");
+        let key = self.keys.ledger(record.id);
+        let compares = vec![Compare::ModRevision(key.clone(), over)];
+        let op = if closed.repair.is_empty() { Op::delete(key) } else { Op::put(key, record.encode()) };
+        ClosePlan { closed, compares, ops: vec![op] }
     }
 
     /// Makes one attempt to write `record` if the stored one is at revision `over`. `with` joins the

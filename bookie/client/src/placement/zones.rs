@@ -154,7 +154,16 @@ impl ZonePlacement {
     ) -> Vec<BookieRef> {
         let view = self.registry.view();
         let mut ensemble: Vec<Labels> = keep.iter().map(|bookie| view.labels(&bookie.id)).collect();
-        let picked = pick(self.candidates(&view, ledger, exclude), count, &ensemble, &mut self.rng.lock());
+        let mut candidates = self.candidates(&view, ledger, exclude);
+        if let Some((health, Scope { quorum, .. })) = self.health.as_ref().zip(ledger) {
+            // A dead bookie keeps its lease for some seconds, and would cost each new ledger an ensemble change.
+            let answers = |candidate: &Candidate| !health.is_unreachable(&candidate.bookie.id);
+            let usable = candidates.iter().filter(|candidate| answers(candidate) && !candidate.full).count();
+            if keep.len() + usable >= (quorum.ensemble() - quorum.write() + quorum.ack()) as usize {
+                candidates.retain(answers);
+            }
+        }
+        let picked = pick(candidates, count, &ensemble, &mut self.rng.lock());
         // A full bookie accepts only cursor logs, so it does not count towards the required bookies and
         // zones.
         let takes_messages = picked.iter().filter(|candidate| !candidate.full);

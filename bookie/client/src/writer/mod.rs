@@ -23,7 +23,7 @@ use crate::registry::suspects::{Suspect, Suspicion};
 use crate::repair::former_holders;
 use crate::rpc::{Add, AddError, BookieRef};
 use geminga_common::ids::{EntryId, LedgerId};
-use geminga_common::metadata::{Compare, Op, Txn};
+use geminga_common::metadata::Txn;
 use geminga_common::retry::{Backoff, Retries};
 use geminga_common::tasks::OnFailure;
 use state::{ChangeOutcome, Effect, Pace, SlotAdd, State, Status};
@@ -385,12 +385,7 @@ impl Writer for LedgerWriter {
     }
 
     fn plan_close(&mut self) -> Result<ClosePlan, AppendError> {
-        let record = LedgerRecord { op_id: self.client.op_id(), ..self.state.close()? };
-        let closed = record.closed().expect("`close` returns a closed record");
-        let key = self.client.keys.ledger(record.id);
-        let compares = vec![Compare::ModRevision(key.clone(), self.state.revision())];
-        let op = if closed.repair.is_empty() { Op::delete(key) } else { Op::put(key, record.encode()) };
-        Ok(ClosePlan { closed, compares, ops: vec![op] })
+        Ok(self.client.plan_close(self.state.close()?, self.state.revision()))
     }
 }
 

@@ -8,7 +8,7 @@ pub const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A timeout that is noticed later than this shows that the observer itself did not run.
 const LATE: Duration = Duration::from_millis(1500);
 /// A node is unreachable when pings have failed for this long in total.
-const SILENCE: Duration = Duration::from_secs(2);
+pub(super) const SILENCE: Duration = Duration::from_secs(2);
 /// This many consecutive answers cancel the earlier failures. Single answers also pass a link that loses many packets.
 const HEALING_ANSWERS: u32 = 5;
 /// The interval for a node that is watched or has missed a ping, and for any other.
@@ -23,7 +23,7 @@ const RECHECK_PAUSE: Duration = Duration::from_millis(50);
 pub enum Ping {
     /// The node answered. A broker names its lease.
     Answered(Option<LeaseId>),
-    /// The host runs, but the process does not listen there.
+    /// The host runs, but the process does not listen there. For a bookie, any failure before the timeout.
     Refused,
     /// Any other failure.
     Missed,

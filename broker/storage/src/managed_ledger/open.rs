@@ -125,10 +125,10 @@ async fn load(
     let Some(open) = state.open().cloned() else {
         return Ok(Some((Opened { state, revision: stored.mod_revision, op_id }, Tail::default())));
     };
-    if let Some(Resumed { writer, last }) = resume(deps, &open, events).await? {
-        state.resume(last, deps.clock.wall_ms(), deps.clock.mono());
+    if let Some(resumed) = resume(deps, &open, events).await? {
+        state.resume(resumed.last, deps.clock.wall_ms(), deps.clock.mono());
         let opened = Opened { state, revision: stored.mod_revision, op_id };
-        return Ok(Some((opened, Tail::resumed(writer, open.created_ms))));
+        return Ok(Some((opened, Tail::resumed(resumed, open.created_ms, deps.clock.mono()))));
     }
     let recovered = match deps.ledgers.recover_as(open.id, deps.ownership()).await {
         Ok(recovered) => recovered,

@@ -248,7 +248,7 @@ impl ManagedLedger {
                 .last_sent
                 .saturating_add(rolls.idle_close)
                 .min(open.created.saturating_add(rolls.roll_age));
-            writes.tail.class_roll_time(&self.cx, state).map_or(at, |by_class| by_class.min(at))
+            writes.tail.forced_roll_time(&self.cx, state).map_or(at, |forced| forced.min(at))
         })
     }
 

@@ -8,8 +8,8 @@ use super::state::State;
 use crate::early_rollover::RepairRoll;
 use futures::FutureExt as _;
 use geminga_bookie_client::ledgers::{
-    AppendError, ClosePlan, CreateError, CreatePlan, ID_LIFETIME, ReplicationStatus, StorageClass, Target,
-    Writer,
+    AppendError, ClosePlan, CreateError, CreatePlan, ID_LIFETIME, ReplicationStatus, Resumed, StorageClass,
+    Target, Writer,
 };
 use geminga_common::clock::Mono;
 use geminga_common::ids::LedgerId;
@@ -24,6 +24,8 @@ use std::time::Duration;
 const LAFR_WAIT: Duration = Duration::from_secs(1);
 /// How long the open ledger stays in use after a failed rollover, before the next attempt.
 const ROLL_RETRY: Duration = Duration::from_secs(5);
+/// How long an ended ledger waits for a producer, so that one transaction closes it and opens the next.
+const ENDED_WAIT: Duration = Duration::from_secs(5);
 /// A ledger on object storage closes once it has both this size and this age. That bounds its part of the write-ahead
 /// log's manifest, which every flush rewrites.
 const OBJECT_ROLL: (u64, Duration) = (16 << 20, Duration::from_secs(600));
@@ -57,6 +59,8 @@ pub(super) struct Tail {
     next_id: NextId,
     /// When the open ledger stopped taking entries in order to close.
     sealed: Option<Mono>,
+    /// When the open ledger was taken over, if it cannot be continued.
+    ended: Option<Mono>,
     /// Set when a rollover fails. Until this time the open ledger may exceed its limits.
     postponed_until: Option<Mono>,
     /// Rate-limits the warning about failed ledger creation, because clients retry immediately and
@@ -67,14 +71,24 @@ pub(super) struct Tail {
 
 impl Tail {
     /// The tail of a topic whose open ledger, created at `created_ms`, was resumed.
-    pub(super) fn resumed(writer: Box<dyn Writer>, created_ms: u64) -> Self {
+    pub(super) fn resumed(resumed: Resumed, created_ms: u64, now: Mono) -> Self {
         let counters = TailCounters { last_created_ms: created_ms, ..TailCounters::default() };
-        Self { writer: Some(writer), counters, ..Self::default() }
+        Self {
+            writer: Some(resumed.writer),
+            ended: resumed.has_ended.then_some(now),
+            counters,
+            ..Self::default()
+        }
+    }
+
+    /// Whether no entry can be sent until a ledger is created.
+    pub(super) fn needs_ledger(&self) -> bool {
+        self.writer.is_none() || self.ended.is_some()
     }
 
     /// Whether there is an open ledger that is not about to close.
     pub(super) fn is_writable(&self) -> bool {
-        self.writer.is_some() && self.sealed.is_none()
+        !self.needs_ledger() && self.sealed.is_none()
     }
 
     /// Whether the open ledger must stay in use even if it is full.
@@ -86,13 +100,17 @@ impl Tail {
     /// Whether the open ledger should close now because it is under-replicated. Only closed ledgers are
     /// repaired.
     pub(super) fn repair_is_due(&mut self, now: Mono, rng: &mut Rng) -> bool {
-        let copies = self.writer.as_ref().map(|writer| writer.progress().copies);
+        let copies =
+            self.writer.as_ref().filter(|_| self.ended.is_none()).map(|writer| writer.progress().copies);
         self.repair_roll.observe(copies == Some(ReplicationStatus::RepairDue), now, rng);
         self.repair_roll.is_due(now)
     }
 
-    /// When the open ledger must close because of its storage class.
-    pub(super) fn class_roll_time(&self, cx: &Context, state: &State) -> Option<Mono> {
+    /// When the open ledger must close because it has ended, or because of its storage class.
+    pub(super) fn forced_roll_time(&self, cx: &Context, state: &State) -> Option<Mono> {
+        if let Some(ended) = self.ended {
+            return Some(ended + ENDED_WAIT);
+        }
         let class = self.writer.as_ref()?.class();
         let open = state.open()?;
         if class != self.next_target(cx).class() {
@@ -214,7 +232,7 @@ impl Tail {
     /// Records a failed ledger creation. An open ledger takes entries again, and its rollover is postponed.
     pub(super) fn creation_failed(&mut self, cx: &Context) {
         self.counters.last_creation_failure_ms = cx.deps.clock.wall_ms();
-        if self.writer.is_some() {
+        if !self.needs_ledger() {
             self.sealed = None;
             self.postponed_until = Some(cx.deps.clock.mono() + ROLL_RETRY);
         }
@@ -223,6 +241,7 @@ impl Tail {
     /// Drops the writer. Call it once the close of the open ledger is committed.
     pub(super) fn closed(&mut self) {
         self.writer = None;
+        self.ended = None;
         self.sealed = None;
         self.postponed_until = None;
     }

@@ -110,7 +110,7 @@ impl WritePath {
     }
 
     pub(super) fn expect_appends(&mut self, cx: &Context) {
-        if self.tail.writer.is_none() {
+        if self.tail.needs_ledger() {
             self.opens_early = true;
             self.advance_and_wake(cx);
         }
@@ -211,13 +211,13 @@ impl WritePath {
         self.advance_and_wake(cx);
     }
 
-    /// Queues a rollover if the open ledger is idle, full, old, under-replicated or of an outdated storage class.
+    /// Queues a rollover if the open ledger is ended, idle, full, old, under-replicated or of an outdated storage class.
     pub(super) fn roll_if_due(&mut self, cx: &Context) {
         let now = cx.deps.clock.mono();
         let CommittedRecord { state, rolls, .. } = &self.record;
         let repair = self.tail.repair_is_due(now, &mut self.rng);
-        let by_class = self.tail.class_roll_time(cx, state).is_some_and(|at| at <= now);
-        let due = repair || by_class || state.idle(rolls, now) || state.roll_due(rolls, now);
+        let by_time = self.tail.forced_roll_time(cx, state).is_some_and(|at| at <= now);
+        let due = repair || by_time || state.idle(rolls, now) || state.roll_due(rolls, now);
         let quiet = self.appends.queued() == 0 && self.jobs.is_empty();
         if due && quiet && self.life == Life::Alive && !self.tail.roll_is_postponed(cx) {
             self.jobs.push_back(Job::Roll(None));
@@ -388,7 +388,7 @@ impl WritePath {
             Some(_) => {}
         }
         self.opens_early = self.opens_early
-            && self.tail.writer.is_none()
+            && self.tail.needs_ledger()
             && self.life == Life::Alive
             && !self.record.state.terminated
             && (cx.deps.may_change)();
@@ -614,7 +614,7 @@ impl WritePath {
     /// the queued entries fail.
     fn creation_failed(&mut self, cx: &Context, error: AppendFailure) {
         self.tail.creation_failed(cx);
-        if self.tail.writer.is_none() {
+        if self.tail.needs_ledger() {
             self.fail_queued(error);
         }
     }

@@ -176,6 +176,12 @@ impl Caller {
         self.machine = match state.on_end(index % SLOTS, result) {
             None => Machine::Resumer(state, over),
             Some(resume::Verdict::Recover) => Machine::None,
+            Some(resume::Verdict::End(last)) => {
+                self.machine = Machine::None;
+                self.commit(state.closed(last), over, &owner(self.epoch).guard);
+                // Readers get these entries before the close commits.
+                return Effects { acked: last.map(|last| last.id), ..Effects::default() };
+            }
             Some(resume::Verdict::Resume(last)) => {
                 let record = state.record().clone();
                 let limits = writer::Limits::default();

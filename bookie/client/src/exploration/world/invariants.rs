@@ -23,12 +23,18 @@ impl World {
         if *self.writers[n].state.status() == writer::Status::Failed(crate::ledgers::AppendError::Fenced) {
             self.coverage.fenced_writers += 1;
         }
-        while self.acked < self.writers[n].state.lac() {
+        let state = &self.writers[n].state;
+        if self.acked < state.lac() {
+            self.coverage.acked_after_resuming += u64::from(n > 0);
+            self.acknowledge(state.lac(), &state.record().fragments.clone());
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, last: Option<EntryId>, fragments: &[Fragment]) {
+        while self.acked < last {
             let id = self.acked.map_or(EntryId(0), EntryId::next);
             self.acked = Some(id);
             self.coverage.acked += 1;
-            self.coverage.acked_after_resuming += u64::from(n > 0);
-            let fragments = &self.writers[n].state.record().fragments;
             let copies = self.holders(fragments, id).count() as u32;
             if copies + self.wiped < self.spec.ack() {
                 self.broken = Some(format!("I1: {id:?} acknowledged with {copies} copies"));

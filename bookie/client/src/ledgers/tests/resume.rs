@@ -29,7 +29,11 @@ async fn resume(w: &World, old: &Open, owner: &Ownership) -> Option<Open> {
     let (tx, events) = mpsc::channel(100);
     let resumed =
         w.client.resume(old.writer.ledger(), owner.clone(), Arc::new(move |it| drop(tx.try_send(it))));
-    resumed.await.unwrap().map(|resumed| Open { writer: resumed.writer, events })
+    resumed
+        .await
+        .unwrap()
+        .filter(|resumed| !resumed.has_ended)
+        .map(|resumed| Open { writer: resumed.writer, events })
 }
 
 async fn failure_of_an_append(open: &mut Open) -> Option<AppendError> {
@@ -83,6 +87,29 @@ async fn a_ledger_is_recovered_unless_all_members_are_intact_and_agree() {
         assert!(resume(&w, &old, &owner).await.is_none(), "fault {number}");
         let recovered = w.client.recover_as(old.writer.ledger(), owner).await.unwrap();
         assert_eq!(recovered.closed.last, old.writer.progress().last_sent, "fault {number}");
+    }
+}
+
+#[tokio::test]
+async fn a_ledger_whose_bookie_is_down_ends_without_a_metadata_write() {
+    for has_noticed in [false, true] {
+        let w = world(3, THREE);
+        let mut old = create(&w, &acquire(&w, 1).await, &["a"]).await;
+        w.bookies.faults(&w.bookies.refs()[2].id, |it| it.down = true);
+        old.append(&["b"]);
+        if has_noticed {
+            old.until(|progress| progress.drained() && progress.lafr == progress.lac).await;
+        }
+        let id = old.writer.ledger();
+        let before = record(&w, id).await;
+        let mut ended = w.client.resume(id, acquire(&w, 2).await, Arc::new(drop)).await.unwrap().unwrap();
+        assert!(ended.has_ended);
+        assert_eq!(record(&w, id).await, before);
+        assert_eq!(failure_of_an_append(&mut old).await, Some(AppendError::Fenced));
+        let closed = ended.writer.plan_close().unwrap().closed;
+        assert_eq!((closed.last, closed.length), (Some(EntryId(1)), 66));
+        assert!(!closed.repair.is_empty() && closed.repair.iter().all(|range| range.slot == 2), "{closed:?}");
+        assert_eq!(read_all(&w, &closed.view(), 1).await, ["a", "b"]);
     }
 }
 

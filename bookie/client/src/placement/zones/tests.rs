@@ -315,3 +315,15 @@ fn bookies_are_drawn_by_free_space_and_load_within_limits() {
         assert!(share.abs_diff(expected) <= 2, "{free:?} {latency_ms:?}: {share}");
     }
 }
+
+#[test]
+fn unreachable_bookies_are_left_out_while_the_others_suffice() {
+    let health = Arc::new(Health::default());
+    let registry = Registry::fixed(view(&["a1", "b1", "c1"]));
+    let placement = ZonePlacement::new(registry, Some(health.clone()), 3, Rng::seeded(1));
+    let place = || BTreeSet::from_iter(placement.place(scope(TOPIC), 3, &[], &[]));
+    health.set_unreachable([id("a1")].into());
+    assert_eq!(place(), BTreeSet::from_iter(refs(&["b1", "c1"])));
+    health.set_unreachable([id("a1"), id("b1")].into());
+    assert_eq!(place().len(), 3);
+}

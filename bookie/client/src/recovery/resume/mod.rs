@@ -1,6 +1,7 @@
-//! Continues the ledger that a former owner left open, in place of its recovery. That takes one metadata read and one
-//! batched fence, and no metadata write. See "Resuming" in `docs/internals/ledger-protocol.md`.
+//! Continues or ends the ledger that a former owner left open, in place of its recovery. That takes one metadata read and
+//! one batched fence, and no metadata write. See "Resuming" in `docs/internals/ledger-protocol.md`.
 
+mod ended;
 pub(crate) mod fences;
 pub mod state;
 
@@ -8,8 +9,9 @@ use super::slow_bookies::FenceWait;
 use crate::ledgers::client::Inner;
 use crate::ledgers::{Resumed, WriterEvents};
 use crate::ownership::Ownership;
-use crate::rpc::BookieRef;
+use crate::rpc::ControlError;
 use crate::writer::{self, LedgerWriter};
+use ended::EndedLedger;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_common::ids::LedgerId;
@@ -28,18 +30,26 @@ pub(crate) async fn resume(
     let Some((record, revision)) = inner.record(id).await? else { return Ok(None) };
     let Some(mut state) = State::start(record, &owner) else { return Ok(None) };
     // After an accepted loss, new messages could get ids that cursors have acknowledged.
-    let is_unusable = |(_, bookie): (u32, &BookieRef)| {
-        inner.rpc.has_accepted_loss(bookie, id)
-            || inner.silences.is_hanging(&bookie.id, &inner.recovery, Instant::now())
-    };
-    if state.members().any(is_unusable) {
+    if state.members().any(|(_, bookie)| inner.rpc.has_accepted_loss(bookie, id)) {
         return Ok(None);
     }
-    let Verdict::Resume(last) = fence(&inner, &mut state).await else { return Ok(None) };
-    let record = state.record().clone();
-    let limits = inner.limits.clone();
-    let resumed = writer::state::State::resumed(record, revision, limits, state.term(), last);
-    Ok(Some(Resumed { writer: Box::new(LedgerWriter::new(resumed, inner, owner, events)), last }))
+    Ok(match fence(&inner, &mut state).await {
+        Verdict::Resume(last) => {
+            let record = state.record().clone();
+            let resumed =
+                writer::state::State::resumed(record, revision, inner.limits.clone(), state.term(), last);
+            Some(Resumed {
+                writer: Box::new(LedgerWriter::new(resumed, inner, owner, events)),
+                last,
+                has_ended: false,
+            })
+        }
+        Verdict::End(last) => {
+            let close = inner.plan_close(state.closed(last), revision);
+            Some(Resumed { writer: Box::new(EndedLedger(close)), last, has_ended: true })
+        }
+        Verdict::Recover => None,
+    })
 }
 
 /// Fences all members, and waits for them as long as a recovery would.
@@ -48,8 +58,13 @@ async fn fence(inner: &Inner, state: &mut State) -> Verdict {
     let mut calls = FuturesUnordered::new();
     let mut wait = FenceWait::new(&inner.silences, &inner.recovery, Instant::now());
     for (slot, to) in state.members() {
-        wait.sent(slot, &to.id);
-        calls.push(inner.fences.fence(to.clone(), fence).map(move |answer| (slot, answer)));
+        let call = if inner.silences.is_hanging(&to.id, &inner.recovery, Instant::now()) {
+            std::future::ready(Err(ControlError::Unknown("the bookie does not answer"))).left_future()
+        } else {
+            wait.sent(slot, &to.id);
+            inner.fences.fence(to.clone(), fence).right_future()
+        };
+        calls.push(call.map(move |answer| (slot, answer)));
     }
     loop {
         match timeout_at(wait.until, calls.next()).await {
@@ -60,7 +75,7 @@ async fn fence(inner: &Inner, state: &mut State) -> Verdict {
                 }
             }
             Err(_) if wait.extend(Instant::now()) => {}
-            Ok(None) | Err(_) => return Verdict::Recover,
+            Ok(None) | Err(_) => return state.decide(),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Pings the bookies in rotation. A broker pings all while one fails, or while it is a witness: one of the brokers
-//! that check their own quorums because another has none.
+//! that check their own quorums because another has none. It pings a bookie at once when that starts.
 
 use super::probes::Probes;
 use crate::balancing::service::Balancing;
@@ -47,13 +47,23 @@ impl<'a> Bookies<'a> {
         })
     }
 
+    /// Pings each bookie until it answers.
+    pub(super) fn ping_all(&mut self) {
+        self.writable.iter().for_each(|bookie| ping(&mut self.probes, self.access, bookie));
+    }
+
     /// Starts and stops pings, and fills in the part of `report` that is about bookies.
     pub(super) fn check(&mut self, stored: &[Arc<Report>], report: &mut Report, now: Mono) {
         let view = self.access.registry.view();
         if !Arc::ptr_eq(&view, &self.view) {
             let writable = writable(&view);
             self.requirements.take_if(|_| writable != self.writable);
-            self.view = view;
+            let process = |view: &View, id| Some(view.bookies.get(id)?.live.as_ref()?.process);
+            let before = std::mem::replace(&mut self.view, view.clone());
+            for bookie in writable.iter().filter(|it| process(&before, &it.id) != process(&view, &it.id)) {
+                self.probes.retain(|other, _| other != bookie);
+                ping(&mut self.probes, self.access, bookie);
+            }
             self.writable = writable;
         }
         let with = |quorums: Quorums| stored.iter().filter(move |it| it.quorums == quorums);
@@ -62,10 +72,11 @@ impl<'a> Bookies<'a> {
         let pings_all = is_witness || self.probes.select(Probe::is_failing).next().is_some();
         self.probes.retain(|bookie, probe| self.writable.contains(bookie) && (pings_all || !probe.answers()));
         for bookie in self.probes.due(&self.writable, pings_all, now) {
-            let rpc = self.access.rpc.clone();
-            let to = bookie.clone();
-            let result = |answers| if answers { Ping::Answered(None) } else { Ping::Missed };
-            self.probes.start(bookie, false, move || rpc.ping(&to).map(result).boxed());
+            ping(&mut self.probes, self.access, bookie);
+        }
+        if let Some(health) = self.access.rpc.measured_health() {
+            let silent = self.probes.select(|it| it.is_refused() || (it.is_unreachable() && !it.answers()));
+            health.set_unreachable(silent.map(|it| it.id.clone()).collect());
         }
         report.unreachable_bookies =
             self.probes.select(Probe::is_unreachable).map(|it| it.id.to_string()).collect();
@@ -83,4 +94,11 @@ impl<'a> Bookies<'a> {
             report.quorums = Quorums::Reachable;
         }
     }
+}
+
+fn ping(probes: &mut Probes<BookieRef>, access: &BookieAccess, bookie: &BookieRef) {
+    let rpc = access.rpc.clone();
+    let to = bookie.clone();
+    let result = |answers| if answers { Ping::Answered(None) } else { Ping::Refused };
+    probes.start(bookie, false, move || rpc.ping(&to).map(result).boxed());
 }

@@ -7,7 +7,7 @@ use geminga_common::ids::Incarnation;
 
 impl Owner {
     /// Processes events and ticks for `time`, or until no ledger is open.
-    async fn quiet(&mut self, time: Duration) -> Vec<Output> {
+    pub(super) async fn quiet(&mut self, time: Duration) -> Vec<Output> {
         let until = self.clock.mono() + time;
         let mut out = Vec::new();
         while self.clock.mono() < until && self.ml.has_open_ledger() {

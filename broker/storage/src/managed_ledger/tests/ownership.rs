@@ -122,7 +122,31 @@ async fn a_new_owner_continues_the_open_ledger_and_its_message_index() {
 }
 
 #[tokio::test]
-async fn an_old_ledger_and_one_that_is_not_resumable_are_recovered() {
+async fn a_ledger_whose_bookie_died_with_its_owner_is_readable_at_once_and_then_closes() {
+    for has_producer in [true, false] {
+        let rig = Rig::over(3, small());
+        put_owner(&rig, "A").await;
+        let mut a = rig.owned_by("A", 1).open().await;
+        let before = a.append(0..3).await;
+        let key = rig.deps.keys.topic(a.ml.topic());
+        let stored = rig.meta.get(&key).await.unwrap();
+        rig.bookies.faults(&rig.bookies.refs()[0].id, |it| it.down = true);
+        put_owner(&rig, "B").await;
+        let mut b = rig.owned_by("B", 2).open().await;
+        assert_entries(&b.read_all(before[0]).await, 0, 3);
+        assert_eq!(rig.meta.get(&key).await.unwrap(), stored, "the take-over wrote nothing");
+        if !has_producer {
+            b.quiet(Duration::from_secs(30)).await;
+            assert!(!b.ml.has_open_ledger());
+        }
+        assert_ne!(b.append(3..5).await[0].ledger, before[0].ledger);
+        assert!(b.ml.stats().ledgers[0].under_replicated);
+        assert_entries(&b.read_all(before[0]).await, 0, 5);
+    }
+}
+
+#[tokio::test]
+async fn an_old_ledger_and_one_that_is_not_resumable_are_not_continued() {
     let roll_age = small().roll_age;
     for (age, is_resumable, is_resumed) in
         [(roll_age / 2, true, true), (roll_age, true, false), (Duration::ZERO, false, false)]
@@ -138,7 +162,7 @@ async fn an_old_ledger_and_one_that_is_not_resumable_are_recovered() {
         rig.clock.advance(age);
         put_owner(&rig, "B").await;
         let b = rig.owned_by("B", 2).open().await;
-        assert_eq!(b.ml.has_open_ledger(), is_resumed, "{age:?}");
+        assert_eq!(b.ml.writes.tail.is_writable(), is_resumed, "{age:?}");
         if let Some(open) = b.ml.state().open() {
             assert_eq!(rig.clock.mono() - open.created, age, "it keeps its age");
         }
