@@ -84,7 +84,9 @@ def prepare(server: Server) -> None:
 
 def command(binary: Path, timeout: float, test: str) -> list[str]:
     # Go's own timeout comes first, because it prints where the test hangs.
-    return [str(binary), "-test.v", f"-test.timeout={timeout * 0.95}s", f"-test.run=^{test}$"]
+    words = [str(binary), "-test.v", f"-test.timeout={timeout * 0.95}s", f"-test.run=^{test}$"]
+    # With several threads, the client may send a second seek before it subscribes again. Pulsar refuses that too.
+    return [*words, "-test.cpu=1"] if test == "TestReaderWithSeekByID" else words
 
 
 def passed(test: str, output: str) -> bool:
