@@ -19,6 +19,7 @@ pub use geminga_broker_auth as auth;
 pub use geminga_broker_auth::{AUDIT_TARGET, Security};
 pub use geminga_broker_catalog as catalog;
 pub use geminga_broker_cluster::ownership::{GatedStore, Member};
+pub use geminga_broker_cluster::reachability::brokers_reach_bookie;
 pub use geminga_broker_cluster::{Addresses, AdvertisedListeners, Peer};
 pub use geminga_broker_gateway::coalescing::coalesce_wakeups;
 pub use geminga_broker_kafka::NamedListener;

@@ -8,9 +8,10 @@ use super::liveness::LeaseStatus;
 use crate::{Bookie, Health, add_metrics};
 use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use futures::future::BoxFuture;
 use geminga_bookie_client::registry::Registry;
 use geminga_bookie_client::registry::record::NodeState;
 use geminga_common::clock::Clock;
@@ -30,6 +31,9 @@ pub(super) struct Probe {
     pub(super) lease: LeaseStatus,
 }
 
+/// Finds out whether the running brokers reach this bookie.
+pub type BrokerCheck = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
+
 /// An error code and the reason for a 503.
 type Problem = (Code, &'static str);
 
@@ -37,6 +41,8 @@ const STARTING: Problem = (
     Code::SERVICE_NOT_READY,
     "the bookie is opening its store or waiting for the metadata store; see its log",
 );
+const UNREACHED: Problem =
+    (Code::SERVICE_NOT_READY, "not all brokers are known to reach this bookie; see `geminga admin doctor`");
 const FAILED: Problem = (Code::DISK_FAILED, "the store has failed; see the bookie's log");
 
 /// The inputs of the readiness check.
@@ -91,6 +97,9 @@ struct Shared {
     /// The running node that the endpoints report on. The reference is weak, because a store that is still
     /// referenced keeps its directory locked, and the node could not restart.
     probe: Mutex<Weak<Probe>>,
+    broker_check: Mutex<Option<BrokerCheck>>,
+    /// The port needs no login, so its requests read the metadata store one at a time.
+    checking: tokio::sync::Mutex<()>,
 }
 
 impl HttpServer {
@@ -104,8 +113,13 @@ impl HttpServer {
         tasks: &TaskGroup,
     ) -> Self {
         let limiter = ConnectionLimiter::new("http", max_connections);
-        let shared =
-            Shared { labels: Labels::cluster(cluster), limiter: limiter.clone(), probe: Mutex::default() };
+        let shared = Shared {
+            labels: Labels::cluster(cluster),
+            limiter: limiter.clone(),
+            probe: Mutex::default(),
+            broker_check: Mutex::default(),
+            checking: Default::default(),
+        };
         let server = Self(Arc::new(shared));
         let router = Router::new()
             .route("/metrics", get(scrape))
@@ -126,7 +140,8 @@ impl HttpServer {
     }
 
     /// Makes the endpoints report on `node` until that node is dropped.
-    pub fn attach(&self, node: &Node) {
+    pub fn attach(&self, node: &Node, broker_check: BrokerCheck) {
+        *self.0.broker_check.lock() = Some(broker_check);
         *self.0.probe.lock() = Arc::downgrade(&node.probe);
     }
 
@@ -154,8 +169,14 @@ async fn health(State(server): State<HttpServer>) -> impl IntoResponse {
     respond(if failed { Err(FAILED) } else { Ok(()) })
 }
 
-async fn ready(State(server): State<HttpServer>) -> impl IntoResponse {
-    respond(server.probe().map_or(Err(STARTING), |probe| Condition::of(&probe).readiness()))
+/// Handles `/ready`, and `/ready?brokers=true`, which also requires that the running brokers reach this bookie.
+async fn ready(State(server): State<HttpServer>, uri: Uri) -> impl IntoResponse {
+    let outcome = server.probe().map_or(Err(STARTING), |probe| Condition::of(&probe).readiness());
+    let asks_brokers = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "brokers=true"));
+    let check = server.0.broker_check.lock().clone().filter(|_| asks_brokers && outcome.is_ok());
+    let Some(is_reached) = check else { return respond(outcome) };
+    let _turn = server.0.checking.lock().await;
+    respond(if is_reached().await { Ok(()) } else { Err(UNREACHED) })
 }
 
 fn respond(outcome: Result<(), Problem>) -> (StatusCode, String) {

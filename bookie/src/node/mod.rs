@@ -35,7 +35,7 @@ mod status_report;
 
 pub use dead_ids::follow_watermark;
 pub use error::NodeError;
-pub use http::HttpServer;
+pub use http::{BrokerCheck, HttpServer};
 pub use scrub_report::report_scrubs;
 
 use crate::service::{self, Service};
@@ -285,6 +285,11 @@ impl Node {
         let key = keys.live_bookie(bookie.id());
         let liveness =
             liveness::Liveness::start(metadata.clone(), key, live.encode(), config.lease_ttl, &storage_tasks);
+        // A command that follows the ready line must find this bookie running.
+        let is_live =
+            |view: &View| view.bookies.get(bookie.id()).is_some_and(|it| it.live.as_ref() == Some(&live));
+        let _serves_without_its_lease_too =
+            tokio::time::timeout(config.lease_ttl, registry.until(is_live)).await;
         Ok(Self {
             probe: Arc::new(http::Probe {
                 bookie: bookie.clone(),

@@ -90,9 +90,7 @@ async fn copy_of_a_running_store_is_refused_and_the_original_is_unharmed() {
     let metadata = metadata();
     let [first, copy] = twins(&metadata).await;
     let node = start(first.path(), &metadata).await.unwrap();
-    while metadata.get(&Keys::new(CLUSTER).live_bookie(&id("b1"))).await.unwrap().is_none() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+
     let before = record(&metadata, "b1").await;
     let refused = start(copy.path(), &metadata).await.err().unwrap();
     assert_eq!(refused.code(), Code::BOOKIE_NAME_TAKEN);
@@ -178,9 +176,7 @@ async fn duplicate_node_puts_both_stores_in_data_loss() {
         paused.lease_ttl = Duration::from_secs(600);
         let node = Node::start(paused, parts(&metadata)).await.unwrap();
         let key = Keys::new(CLUSTER).live_bookie(&id("b1"));
-        while metadata.get(&key).await.unwrap().is_none() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+
         remove(&metadata, key).await;
         for _ in 0..more_starts {
             start(copy.path(), &metadata).await.unwrap().stop().await;
@@ -212,4 +208,13 @@ async fn node_restarts_in_data_loss_when_its_record_says_so() {
     let (ended, ()) =
         tokio::join!(run(config("b1", dir.path()), parts(&metadata), ready, shutdown.clone()), story);
     ended.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_is_marked_as_live_when_its_start_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = metadata();
+    let node = start(dir.path(), &metadata).await.unwrap();
+    assert!(metadata.get(&Keys::new(CLUSTER).live_bookie(&id("b1"))).await.unwrap().is_some());
+    node.stop().await;
 }

@@ -17,6 +17,7 @@
 //! | `concurrent`, `maps` | concurrent futures and maps that generate little code |
 //! | `explain`, `browse` | explain and doctor; browsing and redrive |
 //! | `human`, `paths` | numbers, sizes and durations for people; the paths of outgoing requests |
+//! | `support` | the settings and recent warnings for support bundles |
 //! | `stats` | the figures of a topic that only `/metrics` reports |
 //! | `history` | the traffic of the last hour |
 //! | `metrics` | the Prometheus metrics page |
@@ -61,6 +62,7 @@ mod routing;
 mod server;
 mod state;
 pub mod stats;
+pub mod support;
 #[cfg(test)]
 mod tests;
 mod topic_calls;

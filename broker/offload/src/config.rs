@@ -242,7 +242,8 @@ pub enum Invalid {
 
 /// Strips the user info, query and fragment, which may hold secrets. Also strips a trailing slash, which does
 /// not change the store.
-pub(crate) fn redact_url(url: &str) -> String {
+#[must_use]
+pub fn redact_url(url: &str) -> String {
     let url = url.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/');
     let plain = |c: &char| !c.is_control();
     let Some((scheme, rest)) = url.split_once("://") else { return url.chars().filter(plain).collect() };

@@ -62,6 +62,12 @@ pub struct Config {
     /// Keep-alive interval in milliseconds, 100 to 300000. A client that is silent for two intervals is
     /// disconnected.
     pub keep_alive_ms: u64,
+    /// Heartbeat timeout in seconds that AMQP clients are offered, 0 to 65535. 0 offers none. A shorter one lets them
+    /// notice a frozen broker sooner, but disconnects clients that block for twice as long.
+    pub amqp_heartbeat_seconds: u16,
+    /// Keep-alive in seconds that MQTT 5 clients get if they ask for a longer one or for none, 1 to 65535. 0 leaves the
+    /// choice to them. Earlier versions of MQTT cannot be told.
+    pub mqtt_keep_alive_max_seconds: u16,
     /// Milliseconds in which a client must answer a ping when another client asks for its producer name or
     /// exclusive subscription, 10 to 60000.
     pub liveness_timeout_ms: u64,
@@ -105,6 +111,9 @@ pub struct Config {
     /// one per line, each 32 bytes in base64. The first encrypts, and all decrypt. A changed file is reloaded within
     /// seconds. Give all brokers the same keys.
     pub secrets_key_file: PathBuf,
+    /// This broker's size in thousandths of a core. Brokers get load in proportion to it. 0 takes the cores that the
+    /// process may use.
+    pub capacity_millicores: u32,
     /// Load balancing between the brokers of a cluster. The settings of the leader apply.
     pub balancer: BalancerConfig,
 }
@@ -151,6 +160,9 @@ impl Default for Config {
             object_write_interval_ms: 100,
             cache: ByteSize(32 << 20),
             keep_alive_ms: 30_000,
+            amqp_heartbeat_seconds: 60,
+            mqtt_keep_alive_max_seconds: 0,
+            capacity_millicores: 0,
             liveness_timeout_ms: 5_000,
             cursor_write_ms: 1_000,
             ledger_size: ByteSize(1 << 30),

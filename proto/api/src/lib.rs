@@ -22,6 +22,7 @@ pub mod quotas;
 pub mod roles;
 pub mod schemas;
 pub mod stats;
+pub mod support;
 pub mod transactions;
 pub mod users;
 

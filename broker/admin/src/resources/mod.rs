@@ -52,6 +52,7 @@ pub(super) mod secrets;
 pub(super) mod server;
 pub(super) mod subscription_rates;
 pub(super) mod subscriptions;
+pub(super) mod support;
 pub(super) mod tenant_quotas;
 pub(super) mod tenants;
 pub(super) mod topic_stats;

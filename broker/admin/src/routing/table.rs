@@ -43,6 +43,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         crate::resources::queues::routes(),
         crate::resources::connections::routes(),
         crate::resources::history::routes(),
+        crate::resources::support::routes(),
         schemas::namespace_routes(),
         browse::routes(),
         crate::resources::redrive::routes(),

@@ -2,8 +2,8 @@
 
 use crate::admin::{
     acls, bookies, brokers, clusters, connections, dead_letters, diagnosis, groups, history, inventory,
-    mirror, namespaces, offload, queues, retained, schemas, secrets, subjects, subscriptions, tenants,
-    topics, transactions, users,
+    mirror, namespaces, offload, queues, retained, schemas, secrets, subjects, subscriptions, support_bundle,
+    tenants, topics, transactions, users,
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
@@ -27,6 +27,10 @@ pub enum AdminCommand {
     Explain(WithArgs<diagnosis::ExplainArgs>),
     /// Check the whole cluster. The exit status is 3 if a finding is critical.
     Doctor(Options),
+    /// Print the cluster's stats, settings, findings and recent warnings as one JSON document, for a bug report.
+    ///
+    /// It has names and addresses, but no secrets or messages. The exit status is 3 if a part is missing.
+    SupportBundle(Connection),
     /// Manage tenants and their quotas.
     #[command(alias = "tenant")]
     Tenants(WithVerb<tenants::Verb>),
@@ -119,6 +123,7 @@ impl AdminCommand {
     async fn dispatch(self) -> Result<ExitCode> {
         match self {
             Self::Doctor(options) => return diagnosis::doctor(&options.open()?).await,
+            Self::SupportBundle(connection) => return support_bundle::print(&connection.client()?).await,
             Self::Import(it) => return it.args.run(&it.options.open()?).await,
             Self::Status(options) => brokers::status(&options.open()?).await,
             Self::Explain(it) => it.args.run(&it.options.open()?).await,

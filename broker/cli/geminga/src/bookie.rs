@@ -8,15 +8,18 @@ use crate::cli::{BookieArgs, BookieCommand};
 use crate::config::bookie::Config;
 use crate::memory::{MIB, MemoryLimit};
 use crate::{config, failure, metadata, process, telemetry};
-use geminga_bookie::node::{self, HttpServer, Node, NodeError};
+use geminga_bookie::node::{self, BrokerCheck, HttpServer, Node, NodeError};
+use geminga_broker::brokers_reach_bookie;
 use geminga_common::clock::SystemClock;
 use geminga_common::disk::RealDisk;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::listener::Listener;
-use geminga_common::metadata::MeasuredStore;
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MeasuredStore, MetadataStore};
 use geminga_common::tasks::{TaskGroup, run_main};
 use geminga_common::tls::Acceptor;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -129,9 +132,15 @@ async fn run(config: Config, limit: Option<MemoryLimit>) -> anyhow::Result<()> {
         () = signals.received() => return Ok(()),
     };
     let metadata = MeasuredStore::wrap(metadata, &config.cluster, SystemClock::shared());
-    let parts = node::NodeDeps { metadata, disk: RealDisk::shared(), clock: SystemClock::shared() };
+    let parts =
+        node::NodeDeps { metadata: metadata.clone(), disk: RealDisk::shared(), clock: SystemClock::shared() };
     let shutdown = CancellationToken::new();
-    let running = node::run(node, parts, |node| ready(node, &http, &dir), shutdown.clone());
+    let ready = |node: &Node| {
+        let id = node.bookie().id();
+        http.attach(node, broker_check(metadata.clone(), Keys::new(&config.cluster), id.to_string()));
+        process::print_ready(format_args!("bookie {id} {} data {}", node.address(), dir.display()));
+    };
+    let running = node::run(node, parts, ready, shutdown.clone());
     tokio::pin!(running);
     let ended = tokio::select! {
         ended = &mut running => ended,
@@ -191,9 +200,15 @@ async fn serve_http(config: &Config, tasks: &TaskGroup) -> anyhow::Result<HttpSe
     ))
 }
 
-fn ready(node: &Node, http: &HttpServer, dir: &Path) {
-    http.attach(node);
-    let id = node.bookie().id();
-    let address = node.address();
-    process::print_ready(format_args!("bookie {id} {address} data {}", dir.display()));
+/// The check for a bookie that has just registered.
+fn broker_check(metadata: Arc<dyn MetadataStore>, keys: Keys, id: String) -> BrokerCheck {
+    let registered = tokio::time::Instant::now();
+    Arc::new(move || {
+        let metadata = metadata.clone();
+        let keys = keys.clone();
+        let id = id.clone();
+        Box::pin(async move {
+            brokers_reach_bookie(&*metadata, &keys, &id, registered.elapsed()).await == Ok(true)
+        })
+    })
 }

@@ -54,6 +54,12 @@ pub(crate) enum Command {
     /// Replace the outdated pods of Kubernetes StatefulSets, one at a time. The Helm chart runs this.
     #[command(hide = true)]
     Rollout(crate::rollout::Args),
+    /// Print the zone of a Kubernetes node. The Helm chart runs this.
+    #[command(hide = true)]
+    NodeZone {
+        /// The node's name.
+        node: String,
+    },
     /// Print a generated page of the manual as Markdown.
     #[command(hide = true)]
     Docs {

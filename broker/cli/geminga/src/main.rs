@@ -16,12 +16,14 @@ mod compaction;
 mod config;
 mod data_dir_check;
 mod failure;
+mod kubernetes;
 mod level_check;
 mod listeners;
 mod log_format;
 mod memory;
 mod metadata;
 mod moved_log_targets;
+mod node_zone;
 mod process;
 mod reference;
 mod rollout;
@@ -29,6 +31,7 @@ mod secure;
 mod standalone;
 mod storage;
 mod storage_args;
+mod support;
 mod systemd;
 mod telemetry;
 mod token;
@@ -51,6 +54,7 @@ fn main() -> std::process::ExitCode {
         cli::Command::Config(cli::ConfigCommand::Print { role }) => reference::print_config(role),
         cli::Command::CheckConfig { file, role } => check_config::main(&file, role),
         cli::Command::Rollout(args) => rollout::main(&args),
+        cli::Command::NodeZone { node } => node_zone::main(&node),
         cli::Command::Docs { page } => reference::print_page(page),
         cli::Command::Completions { shell } => completions(shell),
     };

@@ -65,6 +65,7 @@ pub(crate) fn start_log_with_spans(
         LogFormat::Text => log.fmt_fields(EscapedFields::default()).boxed(),
         LogFormat::Json => log.json().boxed(),
     };
+    let log = log.and_then(crate::support::KeepWarnings);
     match spans {
         None => Registry::default().with(log).with(filter).init(),
         Some(spans) => {

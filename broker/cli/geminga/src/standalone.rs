@@ -44,6 +44,8 @@ pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     process::raise_open_files();
     let dir = process::absolute(&config.data_dir)?;
     let generated = prepare(&mut config, &args, &dir)?;
+    // A path that is not UTF-8 has no JSON form.
+    geminga_broker::http::support::set_settings(serde_json::to_value(&config).unwrap_or_default());
     let outcome = run_main(&process::server_runtime(config.threads)?, run(config, &dir, generated));
     outcome.map_err(|error| failure::explain(error, &dir))
 }

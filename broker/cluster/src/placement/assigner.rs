@@ -5,6 +5,7 @@
 //! brokers choose differently, the transaction on the owner key decides.
 
 use super::error::BundleError;
+use super::load::relative_size;
 use super::requests::{ClusterLoad, LoadSummary};
 use super::rules::Rules;
 use crate::ownership::Ownership;
@@ -141,14 +142,16 @@ impl Assigner {
         }
         estimates.chosen.values().for_each(|(id, _)| *counts.entry(id.clone()).or_default() += 1);
         let mean = estimates.mean_bundle();
+        let size_of = relative_size(estimates.reported.values().map(|load| load.millicores).collect());
         let rank = |peer: &Arc<Peer>| {
             let count = counts.get(peer.member.id.as_str()).copied().unwrap_or(0) as f64;
             let reported = estimates.of(peer);
+            let size = size_of(reported.millicores);
             let score = (reported.score + (count - reported.bundles as f64) * mean).max(0.0);
             (
                 estimates.impaired.contains(&peer.process),
-                score as u64,
-                count as u64,
+                (score / size) as u64,
+                (count / size) as u64,
                 peer.member.id != self.own_id,
             )
         };

@@ -90,6 +90,9 @@ pub struct BrokerLoad {
     /// The number of bundles without loaded topics that are left out of `bundles`.
     #[serde(default)]
     pub idle_bundles: usize,
+    /// The broker's size, or 0 from a release that does not report it.
+    #[serde(default)]
+    pub millicores: u32,
 }
 
 impl BrokerLoad {
@@ -98,6 +101,13 @@ impl BrokerLoad {
     pub fn total(&self) -> Load {
         self.bundles.iter().map(|bundle| bundle.load).sum()
     }
+}
+
+/// Returns a function from a broker's size to its ratio to the mean of `sizes`. An unknown size counts as the mean.
+pub(super) fn relative_size(sizes: Vec<u32>) -> impl Fn(u32) -> f64 {
+    let known: Vec<f64> = sizes.into_iter().filter(|size| *size > 0).map(f64::from).collect();
+    let mean = known.iter().sum::<f64>() / known.len() as f64;
+    move |size| if size == 0 { 1.0 } else { f64::from(size) / mean }
 }
 
 /// The moving averages of the increase of `N` counters per second.

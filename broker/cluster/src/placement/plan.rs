@@ -1,11 +1,11 @@
 //! The balancer: turns load reports into moves and splits. It does no I/O.
 //!
-//! A move for balance always narrows the gap between two brokers, so it lowers the sum of the squared loads.
+//! A broker's load counts in relation to its size. A move for balance always lowers the higher load of two brokers.
 //! Under steady load the moves therefore end. Three rules keep noise from restarting them: a gap must exceed
 //! the tolerance before bundles move, but is then closed to half of it; it must last for several reports; and
 //! a bundle that has moved stays for a cooldown.
 
-use super::load::{BrokerLoad, BundleLoad};
+use super::load::{BrokerLoad, BundleLoad, relative_size};
 use super::rules::Rules;
 use super::settings::BalancerConfig;
 use geminga_common::names::{Bundle, NamespaceName};
@@ -89,6 +89,9 @@ fn plan(cluster: &Cluster<'_>) -> Vec<Action> {
 /// The actions so far, and the loads that they would lead to.
 struct Plan<'a> {
     cluster: &'a Cluster<'a>,
+    /// Each broker's size, as a multiple of the mean.
+    sizes: Vec<f64>,
+    /// Each broker's score, divided by its size.
     scores: Vec<f64>,
     eligible: HashMap<&'a NamespaceName, Vec<usize>>,
     actions: Vec<Action>,
@@ -107,9 +110,12 @@ impl<'a> Plan<'a> {
                 .entry(&bundle.namespace)
                 .or_insert_with(|| cluster.rules.eligible(&bundle.namespace, &brokers));
         }
-        let scores = cluster.brokers.iter().map(|broker| broker.total().score()).collect();
+        let millicores = || cluster.brokers.iter().map(|broker| broker.millicores);
+        let sizes: Vec<_> = millicores().map(relative_size(millicores().collect())).collect();
+        let scores =
+            cluster.brokers.iter().zip(&sizes).map(|(broker, size)| broker.total().score() / size).collect();
         let taken = vec![HashSet::new(); brokers.len()];
-        Self { cluster, scores, eligible, actions: Vec::new(), taken, splits: HashMap::new() }
+        Self { cluster, sizes, scores, eligible, actions: Vec::new(), taken, splits: HashMap::new() }
     }
 
     /// The broker's bundles that may still get an action in this round.
@@ -142,7 +148,8 @@ impl<'a> Plan<'a> {
             bundles.filter(|load| !(obey_cooldown && self.is_cooling_down(load))).filter_map(|load| {
                 let (to, gap) = self.gap(from, load, tolerance)?;
                 let score = load.load.score();
-                let gain = score.min(gap - score) - MOVE_COST * score;
+                let relief = score / self.sizes[from];
+                let gain = relief.min(gap - score / self.sizes[to]) - MOVE_COST * relief;
                 (gain > 0.0).then_some((gain, load, to))
             });
         moves.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, load, to)| (load, to))
@@ -155,8 +162,8 @@ impl<'a> Plan<'a> {
     }
 
     fn add_move(&mut self, from: usize, load: &'a BundleLoad, to: usize) {
-        self.scores[from] -= load.load.score();
-        self.scores[to] += load.load.score();
+        self.scores[from] -= load.load.score() / self.sizes[from];
+        self.scores[to] += load.load.score() / self.sizes[to];
         self.add(from, load, ActionKind::MoveTo(self.cluster.brokers[to].broker.clone()));
     }
 

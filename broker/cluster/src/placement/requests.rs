@@ -69,6 +69,9 @@ pub struct LoadSummary {
     pub bundles: usize,
     /// Its CPU use.
     pub cpu_percent: f64,
+    /// Its size, or 0 if that is unknown.
+    #[serde(default)]
+    pub millicores: u32,
 }
 
 /// The totals of all brokers, by id.

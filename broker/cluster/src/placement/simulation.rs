@@ -17,6 +17,8 @@ struct Modelled {
 
 struct Model {
     brokers: usize,
+    /// The sizes of the first brokers.
+    millicores: Vec<u32>,
     bundles: BTreeMap<Bundle, Modelled>,
     rules: Rules,
     config: BalancerConfig,
@@ -31,6 +33,7 @@ impl Model {
     fn new(brokers: usize, seed: u64) -> Self {
         Self {
             brokers,
+            millicores: Vec::new(),
             bundles: Default::default(),
             rules: Default::default(),
             config: Default::default(),
@@ -51,7 +54,8 @@ impl Model {
     }
 
     fn reports(&mut self) -> Vec<BrokerLoad> {
-        let idle = |n| BrokerLoad {
+        let idle = |n: usize| BrokerLoad {
+            millicores: self.millicores.get(n).copied().unwrap_or(0),
             idle_bundles: 0,
             broker: format!("{n}:1"),
             name: format!("{n}:2"),
@@ -154,6 +158,20 @@ fn four_bundles_spread_over_brokers_that_join_and_then_stay() {
         model.run(300);
         assert_eq!(model.run(600), 0, "{seed}: {:?}", model.shares());
         assert!(model.bundles.len() <= 12, "{seed}: {} bundles", model.bundles.len());
+    }
+}
+
+#[test]
+fn brokers_get_load_in_proportion_to_their_size() {
+    for first in 0..3 {
+        // The size of the third is unknown.
+        let mut model = Model { millicores: vec![1000, 4000], noise: 0.1, ..Model::new(3, 1) };
+        model.add("t/n", 4, |_| (first, 64, 1000.0));
+        model.run(900);
+        for (share, size) in model.shares().into_iter().zip([1.0, 4.0, 2.5]) {
+            assert!((0.75..1.25).contains(&(share * 7.5 / size)), "{first}: {:?}", model.shares());
+        }
+        assert_eq!(model.run(600), 0);
     }
 }
 

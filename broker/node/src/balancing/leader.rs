@@ -48,7 +48,13 @@ impl Leader {
             let cpu_percent = report.cpu_percent;
             self.totals.insert(
                 report.broker.clone(),
-                LoadSummary { process: peer.process, score, bundles, cpu_percent },
+                LoadSummary {
+                    process: peer.process,
+                    score,
+                    bundles,
+                    cpu_percent,
+                    millicores: report.millicores,
+                },
             );
             reports.extend(Some(report).filter(|report| !report.leaving));
         }

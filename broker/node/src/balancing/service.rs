@@ -170,6 +170,10 @@ impl Balancing {
             leaving: self.is_leaving(),
             bundles: meter.sample(owned.collect()),
             idle_bundles: 0,
+            millicores: match self.topics.context.config.capacity_millicores {
+                0 => std::thread::available_parallelism().map_or(0, |cores| 1000 * cores.get() as u32),
+                configured => configured,
+            },
         }
     }
 

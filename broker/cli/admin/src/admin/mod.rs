@@ -30,6 +30,7 @@ pub(crate) mod secrets;
 pub(crate) mod stats;
 pub(crate) mod subjects;
 pub(crate) mod subscriptions;
+pub(crate) mod support_bundle;
 pub(crate) mod tenants;
 pub(crate) mod topics;
 pub(crate) mod transactions;

@@ -8,13 +8,12 @@
 //! It never writes to a specification, which would conflict with Helm. The strategy `OnDelete` would be more direct,
 //! but a server-side apply cannot switch an installed StatefulSet to it.
 
-mod api;
 mod plan;
 
+use crate::kubernetes::Api;
 use crate::log_format::LogFormat;
 use crate::{failure, process};
 use anyhow::Result;
-use api::Api;
 use geminga_common::clock::SystemClock;
 use plan::{Pod, Step};
 use reqwest::Method;

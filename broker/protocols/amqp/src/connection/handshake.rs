@@ -17,7 +17,6 @@ use std::time::Duration;
 /// The largest frame before authentication. It has room for a long token.
 pub(super) const LOGIN_FRAME_MAX: usize = 16 << 10;
 const CHANNEL_MAX: u16 = 2047;
-const HEARTBEAT_SECONDS: u16 = 60;
 const CAPABILITIES: [&str; 9] = [
     "authentication_failure_close",
     "basic.nack",
@@ -108,7 +107,11 @@ pub(super) async fn negotiate(
     let login =
         Login::new(core, hello.mechanism.as_str(), hello.response.as_bytes(), certificate, address).await?;
 
-    let tune = Tune { channel_max: CHANNEL_MAX, frame_max: FRAME_MAX as u32, heartbeat: HEARTBEAT_SECONDS };
+    let tune = Tune {
+        channel_max: CHANNEL_MAX,
+        frame_max: FRAME_MAX as u32,
+        heartbeat: core.config().amqp_heartbeat_seconds,
+    };
     writer.out.connection(AMQPMethod::Tune(tune));
     writer.flush().await?;
     let Some(AMQPMethod::TuneOk(tune)) = reader.next_method().await? else { return expected("tune-ok") };

@@ -20,18 +20,20 @@ pub(crate) async fn serve(
     shards: &Arc<Shards>,
     shard: &Arc<Coordinator>,
     wire: &mut Wire,
-    applicant: Box<Applicant>,
+    mut applicant: Box<Applicant>,
     login_lost: impl Future<Output = Reason>,
 ) {
     // A child token has its own lock, so connections do not contend when they poll it.
     let ended = shard.ended.child_token();
     wire.reader.count_in(shards.deps.core.receive_budget(), &applicant.address);
+    let keep_alive =
+        applicant.connect.limit_keep_alive(shards.deps.core.config().mqtt_keep_alive_max_seconds);
     let Some(cx) = Box::pin(attach(shards, shard, &wire.output, applicant, &ended)).await else { return };
     let version = cx.connect.version;
     let core = &shards.deps.core;
     let packet_max = core.size_limits().announced(core.clock().mono());
     wire.reader.allow(packet_max);
-    wire.output.push(|out| encode::accept(out, &cx.connect, cx.is_resumed, packet_max));
+    wire.output.push(|out| encode::accept(out, &cx.connect, cx.is_resumed, packet_max, keep_alive));
     let (confirms, pending) = tokio::sync::mpsc::channel(confirms::PENDING_MAX);
     let reason = tokio::select! {
         Err(reason) = incoming::run(&cx, &mut wire.reader, &confirms) => reason,

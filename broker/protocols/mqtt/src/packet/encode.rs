@@ -15,6 +15,7 @@ const RESPONSE_TOPIC: u8 = 0x08;
 const CORRELATION_DATA: u8 = 0x09;
 const SUBSCRIPTION_ID: u8 = 0x0B;
 const ASSIGNED_CLIENT_ID: u8 = 0x12;
+const SERVER_KEEP_ALIVE: u8 = 0x13;
 const RECEIVE_MAXIMUM: u8 = 0x21;
 const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
 const TOPIC_ALIAS: u8 = 0x23;
@@ -49,7 +50,13 @@ fn put_header(out: &mut Vec<u8>, first: u8, length: usize) {
 }
 
 /// A CONNACK that accepts the client.
-pub(crate) fn accept(out: &mut Vec<u8>, connect: &Connect, is_resumed: bool, packet_max: usize) {
+pub(crate) fn accept(
+    out: &mut Vec<u8>,
+    connect: &Connect,
+    is_resumed: bool,
+    packet_max: usize,
+    keep_alive_secs: Option<u16>,
+) {
     if connect.version == Version::V3 {
         return out.extend([0x20, 2, is_resumed.into(), 0]);
     }
@@ -58,6 +65,10 @@ pub(crate) fn accept(out: &mut Vec<u8>, connect: &Connect, is_resumed: bool, pac
     if connect.is_id_assigned {
         properties.push(ASSIGNED_CLIENT_ID);
         put_binary(&mut properties, connect.client_id.as_bytes());
+    }
+    if let Some(seconds) = keep_alive_secs {
+        properties.push(SERVER_KEEP_ALIVE);
+        properties.put_u16(seconds);
     }
     properties.push(MAXIMUM_PACKET_SIZE);
     properties.put_u32(packet_max.min(PACKET_MAX) as u32);

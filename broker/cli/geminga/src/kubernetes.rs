@@ -13,7 +13,7 @@ use std::time::Duration;
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) struct Api {
+pub(crate) struct Api {
     client: Client,
     server: String,
     namespace: String,
@@ -25,7 +25,7 @@ fn account_file(name: &str) -> Result<String> {
 }
 
 impl Api {
-    pub(super) fn of_this_pod() -> Result<Self> {
+    pub(crate) fn of_this_pod() -> Result<Self> {
         let [Ok(host), Ok(port)] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"].map(std::env::var)
         else {
             return Err(coded(Code::CONFIG_INVALID, "this command runs only in a Kubernetes pod"));
@@ -41,22 +41,27 @@ impl Api {
     }
 
     /// The URL of a StatefulSet.
-    pub(super) fn stateful_set(&self, name: &str) -> String {
+    pub(crate) fn stateful_set(&self, name: &str) -> String {
         format!("{}/apis/apps/v1/namespaces/{}/statefulsets/{name}", self.server, self.namespace)
     }
 
     /// The URL of a pod.
-    pub(super) fn pod(&self, name: &str) -> String {
+    pub(crate) fn pod(&self, name: &str) -> String {
         format!("{}/api/v1/namespaces/{}/pods/{name}", self.server, self.namespace)
     }
 
+    /// The URL of a node.
+    pub(crate) fn node(&self, name: &str) -> String {
+        format!("{}/api/v1/nodes/{name}", self.server)
+    }
+
     /// Returns null if the object does not exist.
-    pub(super) async fn get(&self, url: &str) -> Result<Value> {
+    pub(crate) async fn get(&self, url: &str) -> Result<Value> {
         send(self.client.get(url)).await
     }
 
     /// Does nothing if the object does not exist.
-    pub(super) async fn change(&self, method: Method, url: &str, body: &Value) -> Result<()> {
+    pub(crate) async fn change(&self, method: Method, url: &str, body: &Value) -> Result<()> {
         let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let request = self.client.request(method, url).header(header::CONTENT_TYPE, kind);
         send(request.body(body.to_string())).await.map(drop)
