@@ -95,9 +95,11 @@ broker:
     maxReplicas: 8
     # Percent of resources.requests.cpu.
     targetCpuPercent: 70
+    # The autoscaler's behavior. Default: up by two pods a minute; after ten minutes of low load, down by one in five minutes.
+    behavior: {}
   # Clients stay on the address that they came by, and brokers relay to a topic's owner. external.enabled implies it.
   relay: false
-  # With TLS, the broker with the address 10.1.2.3 advertises 10-1-2-3.DOMAIN. Default: NAMESPACE.pod.CLUSTER-DOMAIN.
+  # With TLS, the broker or bookie with the address 10.1.2.3 advertises 10-1-2-3.DOMAIN. Default: NAMESPACE.pod.CLUSTER-DOMAIN.
   podDomain: ""
   # Further keys of [broker], such as {service: {cache: 256MiB}}.
   config: {}
@@ -119,8 +121,11 @@ broker:
   priorityClassName: ""
 
 bookie:
-  # Drain a bookie before you lower this.
+  # Lower this with deploy/helm/remove-bookies.
   replicas: 3
+  # Bookies read their zone from their node, which needs a ClusterRole. "auto" turns that on for an installation on
+  # Kubernetes before 1.35, and leaves it as it is in an upgrade.
+  zoneFromNode: auto
   # An empty storageClass selects the default class.
   journal: {size: 10Gi, storageClass: ""}
   data: {size: 100Gi, storageClass: ""}
@@ -149,6 +154,8 @@ etcd:
   tls: true
   # Set it to "existing" to replace a member that lost its volume.
   clusterState: new
+  # How long the cluster's DNS may answer with a pod's previous address. A member is not ready before that.
+  dnsCacheSeconds: 30
   image: gcr.io/etcd-development/etcd:v3.6.16
   data: {size: 8Gi, storageClass: ""}
   resources:

@@ -21,6 +21,11 @@ empty are left out. Values are written as JSON, because toToml writes the intege
 {{- $role := last . }}
 {{- $fixed := print (include "geminga.nodeKeys" $) (include (printf "geminga.%sKeys" $role) $) | fromYaml }}
 {{- $keys := dict "metadata.start_timeout_ms" 300000 }}
+{{- with and (eq $role "broker") (not (include "geminga.hasEarlierImage" $)) (dig "resources" "requests" "cpu" "" $.Values.broker) }}
+  {{- /* Without a CPU limit, a broker would count all cores of its node. */}}
+  {{- $cpu := toString . }}
+  {{- $_ := set $keys "service.capacity_millicores" (mulf (trimSuffix "m" $cpu) (hasSuffix "m" $cpu | ternary 1 1000) | int) }}
+{{- end }}
 {{- include "geminga.flatten" (list $keys "" (get $.Values $role).config) }}
 {{- range $key, $value := $fixed }}
   {{- if hasKey $keys $key }}

@@ -102,3 +102,20 @@ nsq-https: 4152
 rocketmq: 8081
 {{- end }}
 {{- end }}
+
+{{/* Not empty if image.tag names a release that lacks the commands and keys of this chart's. */}}
+{{- define "geminga.hasEarlierImage" -}}
+{{ if regexMatch "^v?0[.][123]([.-]|$)" (toString .Values.image.tag) }}true{{ end }}
+{{- end }}
+
+{{/* Shell commands that set $host to the name under which other nodes reach this pod. Takes (list ROOT USES-TLS). */}}
+{{- define "geminga.podHost" -}}
+{{- $ := first . }}
+{{- if last . -}}
+# A certificate cannot list the addresses of future pods, so this is the DNS name of the pod's address.
+IFS=.; set -- $POD_IP
+host="$1-$2-$3-$4.{{ $.Values.broker.podDomain | default (printf "%s.pod.%s" $.Release.Namespace $.Values.clusterDomain) }}"
+{{- else -}}
+host=$POD_IP
+{{- end }}
+{{- end }}

@@ -3,6 +3,7 @@
 {{- $config := include "geminga.config" $bookie }}
 {{- $values := .Values.bookie }}
 {{- $name := printf "%s-bookie" (include "geminga.name" .) }}
+{{- $readsNode := include "geminga.readsZoneFromNode" . }}
 {{ include "geminga.configMap" $bookie }}
 ---
 apiVersion: v1
@@ -41,18 +42,39 @@ spec:
       {{- include "geminga.podMetadata" (append $bookie $config) | nindent 6 }}
     spec:
       {{- include "geminga.pod" $bookie | nindent 6 }}
+      {{- if $readsNode }}
+      serviceAccountName: {{ $name }}
+      initContainers:
+        - name: zone
+          {{- include "geminga.image" . | nindent 10 }}
+          command: [/usr/bin/sh, -c, 'exec /usr/bin/geminga node-zone "$NODE_NAME" >/run/geminga/node/zone']
+          env:
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+          resources: {{ toJson $values.resources }}
+          {{- include "geminga.containerSecurity" . | nindent 10 }}
+          volumeMounts:
+            - {name: node, mountPath: /run/geminga/node}
+            - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+      {{- end }}
       containers:
         - name: bookie
           {{- include "geminga.image" . | nindent 10 }}
-          args:
-            - bookie
-            - --config=/etc/geminga/bookie.toml
-            - --id=$(POD_NAME)
-            - --advertised=$(POD_NAME).{{ $name }}.{{ include "geminga.services" . }}:3181
-            - --zone=$(ZONE)
-            # Copies are spread over racks, which keeps them on different nodes even if bookies share one.
-            - --rack=$(NODE_NAME)
+          command:
+            - /usr/bin/sh
+            - -ec
+            - |
+              # Not the pod's name in the service, because DNS caches keep the address of the previous pod for that.
+              {{- include "geminga.podHost" (list . .Values.clusterTls.secretName) | nindent 14 }}
+              {{- if $readsNode }}
+              [ -n "$ZONE" ] || IFS= read -r ZONE </run/geminga/node/zone
+              {{- end }}
+              # Copies are spread over racks, which keeps them on different nodes even if bookies share one.
+              exec /usr/bin/geminga bookie --config=/etc/geminga/bookie.toml "--id=$POD_NAME" "--advertised=$host:3181" \
+                "--zone=$ZONE" "--rack=$NODE_NAME"
           env:
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: NODE_NAME
@@ -72,8 +94,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # The disruption budget must not count on a bookie that the brokers do not reach yet.
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            httpGet: {path: "/ready?brokers=true", port: http}
             periodSeconds: 5
             timeoutSeconds: 5
           resources: {{ toJson $values.resources }}
@@ -82,7 +105,20 @@ spec:
             - {name: journal, mountPath: /var/lib/geminga/journal}
             - {name: data, mountPath: /var/lib/geminga/data}
             {{- include "geminga.volumeMounts" $bookie | nindent 12 }}
+            {{- if $readsNode }}
+            - {name: node, mountPath: /run/geminga/node, readOnly: true}
+            {{- end }}
       volumes:
+        {{- if $readsNode }}
+        - {name: node, emptyDir: {}}
+        # Only the init container gets the token.
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
+        {{- end }}
         {{- include "geminga.volumes" $bookie | nindent 8 }}
   volumeClaimTemplates:
     {{- include "geminga.claim" (list "journal" $values.journal) | nindent 4 }}

@@ -45,13 +45,7 @@ spec:
             - /usr/bin/sh
             - -c
             - |
-              {{- if or .Values.tls.secretName .Values.clusterTls.secretName }}
-              # A certificate cannot list the addresses of future pods, so the broker advertises its pod's DNS name.
-              IFS=.; set -- $POD_IP
-              host="$1-$2-$3-$4.{{ $values.podDomain | default (printf "%s.pod.%s" .Release.Namespace .Values.clusterDomain) }}"
-              {{- else }}
-              host=$POD_IP
-              {{- end }}
+              {{- include "geminga.podHost" (list . (or .Values.tls.secretName .Values.clusterTls.secretName)) | nindent 14 }}
               {{- if or $values.relay .Values.external.enabled }}
               {{- $listeners := list }}
               {{- $schemes := dict "pulsar" "pulsar" "pulsar-tls" "pulsar+ssl" "http" "http" "https" "https" }}
@@ -155,10 +149,13 @@ spec:
         target: {type: Utilization, averageUtilization: {{ $values.autoscaling.targetCpuPercent }}}
   # Each step moves bundles and reconnects their clients, so the balancer gets time to settle between steps.
   behavior:
+    {{- with $values.autoscaling.behavior }} {{ toJson . }}
+    {{- else }}
     scaleUp:
       stabilizationWindowSeconds: 60
       policies: [{type: Pods, value: 2, periodSeconds: 60}]
     scaleDown:
       stabilizationWindowSeconds: 600
       policies: [{type: Pods, value: 1, periodSeconds: 300}]
+    {{- end }}
 {{- end }}

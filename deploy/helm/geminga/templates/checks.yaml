@@ -101,3 +101,13 @@
     {{- fail (printf "the bundled etcd cannot change its members (%s). Keep etcd.replicas, and set etcd.tls=false if it was installed without TLS." $installed) }}
   {{- end }}
 {{- end }}
+
+{{- /* A drained bookie is not ready. */}}
+{{- range untilStep (int $v.bookie.replicas) (int (dig "spec" "replicas" 0 $bookies)) 1 }}
+  {{- $pod := printf "%s-bookie-%d" $name . }}
+  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $pod) }}
+    {{- if and (eq .type "Ready") (eq .status "True") }}
+      {{- fail (printf "bookie.replicas would remove %s, which is not drained. Use deploy/helm/remove-bookies." $pod) }}
+    {{- end }}
+  {{- end }}
+{{- end }}

@@ -94,6 +94,10 @@ spec:
             failureThreshold: 12
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            {{- if gt (int $values.replicas) 1 }}
+            # The next member must not go down while clients may still get this one's previous address.
+            initialDelaySeconds: {{ dig "dnsCacheSeconds" 30 $values }}
+            {{- end }}
             periodSeconds: 5
             timeoutSeconds: 5
           resources: {{ toJson $values.resources }}
