@@ -36,14 +36,16 @@ DEBIAN_PACKAGES = {
     "pgrep": "procps",
     "protoc": "protobuf-compiler",
     "systemd-analyze": "systemd",
+    "systemd-nspawn": "systemd-container",
 }
 # The programs that Debian lacks or has in too old a version.
 CONDA_PACKAGES = {
+    "coredns": ("coredns", "1.8"),
     "docker-compose": ("docker-compose", "5"),
     "go": ("go-nocgo", "1.26"),
     "helm": ("kubernetes-helm", "4"),
     "kube-apiserver": ("kubernetes-server", "1.34"),
-    "kube-controller-manager": ("kubernetes-server", "1.34"),
+    "kubectl": ("kubernetes-client", "1.34"),
     "weed": ("seaweedfs", "4.18"),
 }
 
@@ -196,13 +198,20 @@ def install_cloud_emulator(scheme: str) -> None:
         output(TESTS / "clouds", "setup", scheme)
 
 
+def unpack_debian(package: str) -> Path:
+    """Unpacks a package without its dependencies, because installing it would start a service."""
+    prefix = CACHE / package
+    with locked(package), tempfile.TemporaryDirectory() as directory:
+        if not (prefix / "complete").exists():
+            apt_get("download", package, directory=directory)
+            output("dpkg", "-x", *Path(directory).glob("*.deb"), prefix)
+            (prefix / "complete").touch()
+    return prefix
+
+
 def install_prometheus() -> None:
-    """Unpacks Debian's package, because installing it would start a service."""
-    add_to_path(CACHE / "prometheus/usr/bin")
-    with locked("prometheus"), tempfile.TemporaryDirectory() as directory:
-        if not (shutil.which("prometheus") and shutil.which("promtool")):
-            apt_get("download", "prometheus", directory=directory)
-            output("dpkg", "-x", *Path(directory).glob("*.deb"), CACHE / "prometheus")
+    if not (shutil.which("prometheus") and shutil.which("promtool")):
+        add_to_path(unpack_debian("prometheus") / "usr/bin")
 
 
 def java() -> str:

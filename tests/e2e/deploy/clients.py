@@ -14,7 +14,7 @@ from e2e.mixed.test_all_pairs import TOPIC, exchange_messages
 from harness.names import TOPICS
 from harness.ports import USUAL_PORTS
 
-from .sandbox import Container, Sandbox, eventually
+from .commands import eventually, run
 
 
 def request(url: str, method: str = "GET", body: Any = None, token: str = "", tls: ssl.SSLContext | None = None) -> str:
@@ -69,11 +69,11 @@ class Client:
         request(f"{topic}?force=true", "DELETE")
 
 
-def offload(sandbox: Sandbox, broker: Container, topic: str, *flags: str) -> None:
+def offload(inside_broker: list[str], topic: str, *flags: str) -> None:
     """Offloads a topic that has a backlog, from inside a broker's container. The broker reads the object back."""
 
     def attempt() -> None:
-        output = sandbox.execute(broker, "geminga", "admin", "offload", topic, "--wait", *flags)
+        output = run(*inside_broker, "geminga", "admin", "offload", topic, "--wait", *flags)
         assert "1 of 1 ledgers offloaded" in output, output
 
     # The S3 port may open later than the bucket was created.

@@ -1,5 +1,6 @@
 """Publishers and consumers with default timeouts. Each is a process, because a client can block for minutes."""
 
+import gc
 import itertools
 import multiprocessing
 import os
@@ -128,6 +129,8 @@ class Client:
         self.process.start()
 
     def run(self, protocol: str, addresses: list[str], consumes: bool) -> None:
+        # Collecting a client of the parent process would wait for threads that were not forked.
+        gc.freeze()
         with self.file.open("a", buffering=1) as notes, self.file.with_suffix(".out").open("a") as log:
             for stream in (1, 2):
                 os.dup2(log.fileno(), stream)
