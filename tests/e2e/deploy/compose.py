@@ -61,6 +61,9 @@ def check():
         with load.through("restart of a bookie and a broker"):
             stop("geminga-bookie-1-1", "geminga-broker-2-1")
             run(*COMPOSE, *UP)
+    run(*COMPOSE, "down", "--volumes", "--timeout=0")
+
+    run(*COMPOSE, *UP)
     for number, client in enumerate([FIRST, SECOND]):
         client.round_trip(f"host{number}")
         assert len(json.loads(client.admin("brokers/compose"))) == 2
