@@ -48,7 +48,7 @@ impl Connect {
         (self.keep_alive_secs > 0).then(|| Duration::from_millis(u64::from(self.keep_alive_secs) * 1500))
     }
 
-    /// Lowers the keep-alive to `max_secs`, unless that is 0 or the client cannot be told. Returns the new value.
+    /// Lowers the keep-alive to `max_secs`, unless that is 0 or the client uses MQTT 3. Returns the new value.
     pub(crate) fn limit_keep_alive(&mut self, max_secs: u16) -> Option<u16> {
         if max_secs == 0 || self.version != Version::V5 || (1..=max_secs).contains(&self.keep_alive_secs) {
             return None;
