@@ -133,7 +133,7 @@ def test_failover_benchmark(binary: str) -> None:
     flags = ("--parts=failover", "--failover-topics=20", "--warm-up=1")
     status, output = capture(REPOSITORY / "tests/bench", "elastic", binary, *flags)
     assert status == 0, output
-    assert re.search(r"all of 20 topics serve again \|.*server CPU: broker-1 .* bookie-2 .* etcd-0 .*client CPU", output), output
+    assert re.search(r"all of 20 topics serve again \|.*server CPU: bookie-0 .* broker-1 .* etcd-0 .*client CPU", output), output
 
 
 @pytest.mark.parametrize(

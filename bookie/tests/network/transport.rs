@@ -7,6 +7,7 @@ use geminga_bookie_client::rpc::{
     AddError, BookieRpc, ControlError, Read, ReadAnswer, ReadClass, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
+use geminga_common::retry::Backoff;
 use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,6 +107,26 @@ async fn cut_connection_completes_every_add_once_and_reconnects() {
         let answer = rpc.read(&server.to(), read_of(1, id, id)).await;
         assert_eq!(answer, ReadAnswer::Found(vec![entry(1, id, 2000)]), "acknowledged, so it is there");
     }
+    tasks.stop();
+    proxy.tasks.stop();
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn an_answered_ping_ends_the_backoff() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path()).await;
+    let proxy = Proxy::start(server.address).await;
+    let tasks = TaskGroup::new();
+    let day = Duration::from_secs(86_400);
+    let rpc = client_with(proxy.address, &tasks, |config| config.backoff = Backoff::new(day, day));
+    let add = async || send(&rpc, &server.to(), 1, vec![entry(1, 0, 10)]).await.unwrap();
+    while add().await.is_ok() {
+        proxy.cut();
+    }
+    add().await.unwrap_err();
+    assert!(rpc.ping(&server.to()).await);
+    add().await.unwrap();
     tasks.stop();
     proxy.tasks.stop();
     server.stop().await;

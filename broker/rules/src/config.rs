@@ -66,7 +66,7 @@ pub struct Config {
     /// notice a frozen broker sooner, but disconnects clients that block for twice as long.
     pub amqp_heartbeat_seconds: u16,
     /// Keep-alive in seconds that MQTT 5 clients get if they ask for a longer one or for none, 1 to 65535. 0 leaves the
-    /// choice to them. MQTT 3 has no field for it.
+    /// choice to them. MQTT 3 has no field for it. A silent client is still disconnected by its own value.
     pub mqtt_keep_alive_max_seconds: u16,
     /// Milliseconds in which a client must answer a ping when another client asks for its producer name or
     /// exclusive subscription, 10 to 60000.

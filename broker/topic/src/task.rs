@@ -7,7 +7,6 @@
 
 mod admin;
 pub mod non_persistent;
-mod outputs;
 mod parts;
 mod routing;
 

@@ -128,7 +128,7 @@ def check_access(release):
     inside = client_of(release.host)
     inside.listener = "internal"
     inside.round_trip("direct")
-    refused("--token-file", "geminga", "admin", "tenants", "list", *login(release)[:2])
+    refused("GM-7001", "geminga", "admin", "tenants", "list", *login(release)[:2])
     for pod in release.pods("broker").values():
         assert all(socket.socket().connect_ex((pod["status"]["podIP"], port)) for port in (6650, 8080)), "a plain port is open"
     level = run(*release.inside_broker, "geminga", "admin", "cluster-level", "--config=/etc/geminga/broker.toml")

@@ -26,9 +26,9 @@ def server(binary: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Se
 def test_amqp_clients_are_offered_the_heartbeat(server: Server) -> None:
     offers = []
 
-    def accept(_: object, offer: int) -> int:
+    def accept(_: object, offer: float) -> int:
         offers.append(offer)
-        return offer
+        return int(offer)
 
     pika.BlockingConnection(pika.ConnectionParameters(*host_and_port(server.address_of("amqp")), heartbeat=accept)).close()
     assert offers == [25]
@@ -38,15 +38,16 @@ def test_amqp_clients_are_offered_the_heartbeat(server: Server) -> None:
 def test_mqtt_5_clients_get_the_keep_alive(server: Server, asked: int, given: int | None) -> None:
     client = Connection(server.address_of("mqtt"))
     client.send(client.connect_packet(f"asks-{asked}", keep_alive=asked))
-    properties, _ = Properties(PacketTypes.CONNACK).unpack(client.expect(CONNACK)[2:])  # type: ignore[no-untyped-call]
+    properties, _ = Properties(PacketTypes.CONNACK).unpack(client.expect(CONNACK)[2:])
     assert getattr(properties, "ServerKeepAlive", None) == given
-    assert client.expect(DISCONNECT)[0] == KEEP_ALIVE_TIMEOUT
 
 
-def test_mqtt_3_clients_keep_their_own(server: Server) -> None:
-    old = Connection(server.address_of("mqtt"), version=4)
-    old.login("old", keep_alive=600)
-    new = Connection(server.address_of("mqtt"))
-    new.login("new", keep_alive=600)
-    new.expect(DISCONNECT)
-    old.ping()
+def test_mqtt_clients_may_keep_their_own(server: Server) -> None:
+    silent = [Connection(server.address_of("mqtt"), version=version) for version in (4, 5)]
+    for number, client in enumerate(silent):
+        client.login(f"silent-{number}", keep_alive=600)
+    late = Connection(server.address_of("mqtt"))
+    late.login("late", keep_alive=3)
+    assert late.expect(DISCONNECT)[0] == KEEP_ALIVE_TIMEOUT
+    for client in silent:
+        client.ping()

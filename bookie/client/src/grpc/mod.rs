@@ -97,7 +97,7 @@ pub struct Config {
     pub batch_bytes: usize,
     /// Maximum outstanding reads per class and bookie. Further reads return `Unknown`. Default 4096.
     pub reads_waiting_max: usize,
-    /// Delay between connection attempts. Default 50 ms, doubling up to 2 s.
+    /// Delay between connection attempts. Default 50 ms, doubling up to 2 s. An answered ping ends it.
     pub backoff: Backoff,
     /// The certificates for mutual TLS; `None` connects without TLS.
     pub tls: Option<MutualTls>,
@@ -218,6 +218,11 @@ struct BookieConnections {
 }
 
 impl BookieConnections {
+    fn end_backoff(&self) {
+        self.adds.end_backoff();
+        self.read_streams.iter().filter_map(OnceLock::get).for_each(|stream| stream.end_backoff());
+    }
+
     fn reads(&self, shared: &Arc<Shared>, class: ReadClass) -> &Arc<BookieStream<Reads>> {
         let at = match class {
             ReadClass::Tail => 0,
@@ -374,7 +379,10 @@ impl BookieRpc for GrpcBookies {
     }
 
     fn ping(&self, to: &BookieRef) -> BoxFuture<'static, bool> {
-        self.control(to, Control::ping).map(|answer| answer.is_ok()).boxed()
+        let connections = self.connections(&to.id);
+        self.control(to, Control::ping)
+            .map(move |answer| answer.inspect(|()| connections.end_backoff()).is_ok())
+            .boxed()
     }
 
     fn replicate(

@@ -137,6 +137,15 @@ impl<T: StreamProtocol> BookieStream<T> {
         }
     }
 
+    /// Lets the next request open the stream, because the bookie is known to answer.
+    pub(super) fn end_backoff(&self) {
+        let mut inner = self.inner.lock();
+        if inner.link == Link::Backoff {
+            inner.link = Link::Idle;
+            self.notify.notify_one();
+        }
+    }
+
     fn update(&self, act: impl FnOnce(&mut Inner<T>, &mut Vec<T::Completion>)) {
         let mut completions = Vec::new();
         {
@@ -172,7 +181,7 @@ impl<T: StreamProtocol> BookieStream<T> {
                     }
                 };
                 tracing::info!(bookie = %endpoint.id, lane = T::NAME, %why, "stream to bookie ended");
-                self.disconnect("bookie cannot be reached");
+                self.disconnect("bookie cannot be reached", Link::Backoff);
                 self.back_off(shared.config.backoff.delay(failures, &mut rng)).await;
                 failures += 1;
             }
@@ -181,8 +190,7 @@ impl<T: StreamProtocol> BookieStream<T> {
             () = stop.cancelled() => {}
             () = served => {}
         }
-        self.disconnect("shutting down");
-        self.update(|inner, _| inner.link = Link::Stopped);
+        self.disconnect("shutting down", Link::Stopped);
     }
 
     fn arm(&self) -> Option<Instant> {
@@ -293,11 +301,11 @@ impl<T: StreamProtocol> BookieStream<T> {
         outcome
     }
 
-    /// Fails all waiting requests, stops the request sender and sets the stream's state to `Backoff`.
-    fn disconnect(&self, why: &'static str) {
+    /// Fails all waiting requests, stops the request sender and sets the stream's state to `next`.
+    fn disconnect(&self, why: &'static str, next: Link) {
         let mut waker = None;
         self.update(|inner, completions| {
-            inner.link = Link::Backoff;
+            inner.link = next;
             inner.generation += 1;
             inner.protocol.broken(why, completions);
             waker = inner.waker.take();
@@ -309,7 +317,7 @@ impl<T: StreamProtocol> BookieStream<T> {
 
     async fn back_off(&self, pause: Duration) {
         let end = Instant::now() + pause;
-        loop {
+        while self.inner.lock().link == Link::Backoff {
             tokio::select! {
                 () = tokio::time::sleep_until(end) => return,
                 () = self.notify.notified() => self.update(|_, _| ()),

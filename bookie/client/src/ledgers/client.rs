@@ -208,11 +208,11 @@ impl Inner {
     async fn delete_at(&self, bookie: &BookieRef, id: LedgerId) -> bool {
         let deleted = match self.rpc.delete(bookie, id).await {
             // A bookie that lost some data keeps the rest under its new incarnation, so delete the ledger
-            // there too.
+            // there too. If the incarnation is unchanged, a bookie of another cluster has taken the address.
             Err(ControlError::WrongIncarnation) => {
-                match former_holders::successor(&*self.meta, &self.keys, bookie).await {
+                match former_holders::registered(&*self.meta, &self.keys, bookie).await {
                     Ok(None) => return true,
-                    Ok(Some(successor)) => self.rpc.delete(&successor, id).await,
+                    Ok(Some(current)) => self.rpc.delete(&current, id).await,
                     Err(_) => return false,
                 }
             }

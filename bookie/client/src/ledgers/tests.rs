@@ -504,7 +504,7 @@ async fn deletion_reaches_a_bookie_replaced_by_repair() {
     assert!(!w.client.delete(&new).await, "a former holder that cannot be read");
     commit(&w, vec![], vec![Op::delete(newer), Op::put(unreadable.clone(), "?")]).await;
     let wiped = BookieRef { incarnation: Incarnation(99), ..refs[2].clone() };
-    assert!(former_holders::successor(&*w.meta, &w.keys, &wiped).await.is_err(), "whoever took its place");
+    assert!(former_holders::registered(&*w.meta, &w.keys, &wiped).await.is_err(), "whoever took its place");
     commit(&w, vec![], vec![Op::delete(unreadable)]).await;
     assert!(w.client.delete(&new).await);
     assert_ne!(has(&left), Some(true));
@@ -556,6 +556,9 @@ async fn deletion_waits_for_unreachable_bookies_but_not_for_removed_or_wiped_one
         damage: 0,
         room: Default::default(),
     };
+    let unchanged = BookieRecord { incarnation: refs[0].incarnation, ..record.clone() };
+    commit(&w, vec![], vec![Op::put(w.keys.bookie(&successor.id), unchanged.encode())]).await;
+    assert!(!w.client.delete(&view).await, "the bookie that answered is not the registered one");
     commit(&w, vec![], vec![Op::put(w.keys.bookie(&successor.id), record.encode())]).await;
     assert!(w.client.delete(&view).await);
     let ledger = view.id;

@@ -60,11 +60,18 @@ impl View {
         self.settings.racks.get(id).and_then(|rack| rack.labels(&own)).unwrap_or(own)
     }
 
+    /// Finds the bookie at `host:port`. A running bookie may have the last address of a stopped one, and is preferred.
+    #[must_use]
+    pub fn bookie_at(&self, address: &str) -> Option<&BookieId> {
+        let is_there = |record: &BookieRecord| record.address == address && record.state != NodeState::Gone;
+        let found = self.bookies.iter().filter(|(_, known)| known.record.as_ref().is_some_and(is_there));
+        found.max_by_key(|(_, known)| known.live.is_some()).map(|(id, _)| id)
+    }
+
     /// Returns the zone of the bookie at `host:port`.
     #[must_use]
     pub fn zone_at(&self, address: &str) -> Option<String> {
-        let id = self.bookies.keys().find(|id| self.address(id).as_deref() == Some(address))?;
-        Some(self.labels(id).zone)
+        Some(self.labels(self.bookie_at(address)?).zone)
     }
 
     /// Returns the bookies that are being drained or have been drained.

@@ -58,9 +58,9 @@ pub(crate) async fn holders(
     stored.into_iter().map(holder).collect::<Option<_>>().ok_or(unreadable)
 }
 
-/// Returns the bookie's current incarnation if it differs from the one in `store`. An undecodable bookie
+/// Returns the bookie's current incarnation, if it has a record. An undecodable bookie
 /// record is an error, because it may name a new incarnation.
-pub(crate) async fn successor(
+pub(crate) async fn registered(
     meta: &dyn MetadataStore,
     keys: &Keys,
     store: &BookieRef,
@@ -68,8 +68,7 @@ pub(crate) async fn successor(
     let Some(stored) = meta.get(&keys.bookie(&store.id)).await? else { return Ok(None) };
     let record = BookieRecord::decode(&stored.value);
     let record = record.map_err(|_| MetaError::Invalid("cannot decode the bookie record"))?;
-    let successor = BookieRef { id: store.id.clone(), incarnation: record.incarnation };
-    Ok(Some(successor).filter(|successor| successor != store))
+    Ok(Some(BookieRef { id: store.id.clone(), incarnation: record.incarnation }))
 }
 
 /// Deletes the metadata keys that list bookies outside a ledger's ensembles as having copies. Call it after

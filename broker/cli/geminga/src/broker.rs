@@ -41,7 +41,7 @@ pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     let _telemetry = telemetry::start(&telemetry_settings(&config))?;
     process::raise_open_files();
     prepare(&mut config, &args)?;
-    geminga_broker::http::support::set_settings(serde_json::to_value(&config)?);
+    geminga_broker::http::support::set_settings(serde_json::to_value(&config).unwrap_or_default());
     run_main(&process::server_runtime(config.threads)?, run(config))
 }
 

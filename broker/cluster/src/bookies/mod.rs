@@ -93,7 +93,7 @@ pub fn find<'v>(view: &'v View, name: &str) -> Result<(&'v BookieId, &'v BookieR
     let registered = view.bookies.iter().filter_map(|(id, known)| Some((id, known.record.as_ref()?)));
     let mut members = registered.filter(|(_, record)| record.state != NodeState::Gone);
     let found = members.clone().find(|(id, _)| id.as_str() == name);
-    let found = found.or_else(|| members.find(|(_, record)| record.address == name));
+    let found = found.or_else(|| view.bookie_at(name).and_then(|at| members.find(|(id, _)| *id == at)));
     found.ok_or_else(|| BookieError::Unknown(name.to_owned()))
 }
 

@@ -53,16 +53,16 @@ pub(crate) async fn run(balancing: Arc<Balancing>) {
         members.mark_changed();
         loop {
             tokio::select! {
-                            biased;
-                            Ok(()) = members.changed() => {
-                                detector.brokers.read_members();
-                                detector.verdict = None;
-            // A broker's host or zone may have failed, together with bookies.
-            detector.bookies.iter_mut().for_each(Bookies::ping_all);
-                            }
-                            () = changed.notified() => {}
-                            () = sleep(STEP_INTERVAL) => {}
-                        }
+                biased;
+                Ok(()) = members.changed() => {
+                    detector.brokers.read_members();
+                    detector.verdict = None;
+                    // A broker's host or zone may have failed, together with bookies.
+                    detector.bookies.iter_mut().for_each(Bookies::ping_all);
+                }
+                () = changed.notified() => {}
+                () = sleep(STEP_INTERVAL) => {}
+            }
             detector.step().await;
         }
     };

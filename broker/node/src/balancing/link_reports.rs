@@ -89,7 +89,9 @@ impl LinkReports {
         let mut written = None;
         loop {
             let report = changes.borrow_and_update().clone();
-            match self.store(report.as_deref(), written != report, &mut lease).await {
+            // A write that timed out can arrive later, and replace a newer report.
+            let is_new = written != report || !self.is_published();
+            match self.store(report.as_deref(), is_new, &mut lease).await {
                 Ok(()) => written = report,
                 Err(MetaError::LeaseGone(_)) => (lease, written) = (None, None),
                 Err(error) => {
@@ -119,5 +121,26 @@ impl LinkReports {
             store.txn(Txn { compares: Vec::new(), ops: vec![put] }).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestCluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_is_written_again_after_a_late_write_has_replaced_it() {
+        let cluster = TestCluster::new(1);
+        let server = cluster.start(Default::default()).await;
+        let reports = Arc::new(LinkReports::new(server.node.topics.storage.clone(), "a:1"));
+        let running = reports.clone();
+        tokio::spawn(async move { running.exchange().await });
+        reports.publish(&Report { is_isolated: true, ..Report::default() });
+        sleep(2 * INTERVAL).await;
+        let late = Op::put(reports.key.clone(), encode(&Report::default()));
+        cluster.metadata.txn(Txn { compares: Vec::new(), ops: vec![late] }).await.unwrap();
+        sleep(2 * INTERVAL).await;
+        assert!(reports.stored()[0].is_isolated);
     }
 }

@@ -128,7 +128,7 @@ async fn load(
     if let Some(resumed) = resume(deps, &open, events).await? {
         state.resume(resumed.last, deps.clock.wall_ms(), deps.clock.mono());
         let opened = Opened { state, revision: stored.mod_revision, op_id };
-        return Ok(Some((opened, Tail::resumed(resumed, open.created_ms, deps.clock.mono()))));
+        return Ok(Some((opened, Tail::resumed(resumed, open.created_ms, &*deps.clock))));
     }
     let recovered = match deps.ledgers.recover_as(open.id, deps.ownership()).await {
         Ok(recovered) => recovered,

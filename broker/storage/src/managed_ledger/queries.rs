@@ -289,7 +289,8 @@ impl ManagedLedger {
         retention: Retention,
         now_ms: u64,
     ) -> Option<u64> {
-        self.state().next_trim_ms(durable_floor, retention, now_ms)
+        let due_ms = self.state().next_trim_ms(durable_floor, retention, now_ms)?;
+        Some(due_ms.max(self.writes.tail.trims_from_ms))
     }
 
     // ---- positions ----------------------------------------------------------------------------------------

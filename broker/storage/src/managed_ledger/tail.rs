@@ -11,7 +11,7 @@ use geminga_bookie_client::ledgers::{
     AppendError, ClosePlan, CreateError, CreatePlan, ID_LIFETIME, ReplicationStatus, Resumed, StorageClass,
     Target, Writer,
 };
-use geminga_common::clock::Mono;
+use geminga_common::clock::{Clock, Mono};
 use geminga_common::ids::LedgerId;
 use geminga_common::log_limit::LogLimiter;
 use geminga_common::metadata::Revision;
@@ -25,7 +25,10 @@ const LAFR_WAIT: Duration = Duration::from_secs(1);
 /// How long the open ledger stays in use after a failed rollover, before the next attempt.
 const ROLL_RETRY: Duration = Duration::from_secs(5);
 /// How long an ended ledger waits for a producer, so that one transaction closes it and opens the next.
-const ENDED_WAIT: Duration = Duration::from_secs(5);
+const ENDED_WAIT: Duration = Duration::from_secs(15);
+/// After the take-over of an ended ledger, trims wait between this and twice as long, in milliseconds. All topics of
+/// the former owner close a ledger then, and deleting those would slow their return.
+const TRIM_WAIT_MS: u64 = 15_000;
 /// A ledger on object storage closes once it has both this size and this age. That bounds its part of the write-ahead
 /// log's manifest, which every flush rewrites.
 const OBJECT_ROLL: (u64, Duration) = (16 << 20, Duration::from_secs(600));
@@ -61,6 +64,8 @@ pub(super) struct Tail {
     sealed: Option<Mono>,
     /// When the open ledger was taken over, if it cannot be continued.
     ended: Option<Mono>,
+    /// No trim starts before this time, in milliseconds since 1970.
+    pub(super) trims_from_ms: u64,
     /// Set when a rollover fails. Until this time the open ledger may exceed its limits.
     postponed_until: Option<Mono>,
     /// Rate-limits the warning about failed ledger creation, because clients retry immediately and
@@ -71,11 +76,13 @@ pub(super) struct Tail {
 
 impl Tail {
     /// The tail of a topic whose open ledger, created at `created_ms`, was resumed.
-    pub(super) fn resumed(resumed: Resumed, created_ms: u64, now: Mono) -> Self {
+    pub(super) fn resumed(resumed: Resumed, created_ms: u64, clock: &dyn Clock) -> Self {
+        let trim_time = || clock.wall_ms() + TRIM_WAIT_MS + Rng::from_system().below(TRIM_WAIT_MS);
         let counters = TailCounters { last_created_ms: created_ms, ..TailCounters::default() };
         Self {
             writer: Some(resumed.writer),
-            ended: resumed.has_ended.then_some(now),
+            ended: resumed.has_ended.then(|| clock.mono()),
+            trims_from_ms: if resumed.has_ended { trim_time() } else { 0 },
             counters,
             ..Self::default()
         }

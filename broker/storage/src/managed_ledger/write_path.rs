@@ -140,6 +140,7 @@ impl WritePath {
             self.background.waiting.retain(|job| !matches!(job, Job::Trim));
         }
         if self.life != Life::Dead
+            && cx.deps.clock.wall_ms() >= self.tail.trims_from_ms
             && !self.pending_jobs().any(|job| matches!(job, Job::Trim))
             && (cx.deps.may_change)()
         {

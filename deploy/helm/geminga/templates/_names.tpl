@@ -105,7 +105,7 @@ rocketmq: 8081
 
 {{/* Not empty if image.tag names a release that lacks the commands and keys of this chart's. */}}
 {{- define "geminga.hasEarlierImage" -}}
-{{ if regexMatch "^v?0[.][123]([.-]|$)" (toString .Values.image.tag) }}true{{ end }}
+{{ if regexMatch "^v?0[.][123]([.@-]|$)" (toString .Values.image.tag) }}true{{ end }}
 {{- end }}
 
 {{/* Shell commands that set $host to the name under which other nodes reach this pod. Takes (list ROOT USES-TLS). */}}

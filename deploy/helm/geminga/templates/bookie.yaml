@@ -3,7 +3,7 @@
 {{- $config := include "geminga.config" $bookie }}
 {{- $values := .Values.bookie }}
 {{- $name := printf "%s-bookie" (include "geminga.name" .) }}
-{{- $readsNode := include "geminga.readsZoneFromNode" . }}
+{{- $readsNode := and (include "geminga.readsZoneFromNode" .) (not (include "geminga.hasEarlierImage" .)) }}
 {{ include "geminga.configMap" $bookie }}
 ---
 apiVersion: v1

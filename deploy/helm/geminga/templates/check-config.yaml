@@ -38,8 +38,12 @@ spec:
         - -ec
         - |
           /usr/bin/geminga --version
-          /usr/bin/geminga help check-config >/dev/null 2>&1 || { echo "This release cannot check its settings."; exit 0; }
+          {{- if include "geminga.hasEarlierImage" $ }}
+          echo "This release cannot check its settings."
+          {{- else }}
+          /usr/bin/geminga help check-config >/dev/null 2>&1 || { echo "For a release before 0.4, image.tag must begin with its version."; exit 1; }
           exec /usr/bin/geminga check-config /etc/geminga/{{ $role }}.toml
+          {{- end }}
       env:
         # A real pod gets its address as a flag.
         {{- if eq $role "broker" }}

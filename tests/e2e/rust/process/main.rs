@@ -111,6 +111,7 @@ fn binding_all_addresses_requires_an_advertised_host() -> Result<()> {
     says(&refused(dir.path(), &all)?, &["GM-6004", "0.0.0.0", "--advertised-host"])?;
     says(&refused_as("bookie", dir.path(), &all)?, &["GM-6004", "0.0.0.0", "--advertised"])?;
     says(&refused_as("bookie", dir.path(), &["--advertised", "localhost"])?, &["GM-6004", "host:port"])?;
+    says(&refused_as("bookie", dir.path(), &["--advertised", "::1:3181"])?, &["GM-6004", "brackets"])?;
     let server = Standalone::start(dir.path(), &[&all[..], &["--advertised-host", "localhost"]].concat())?;
     ensure!(server.pulsar.starts_with("pulsar://localhost:"), "{}", server.pulsar);
     // The client connects to the address that the lookup returns.

@@ -82,6 +82,15 @@ fn a_zone_that_is_down_is_flagged_until_it_is_back() {
 }
 
 #[test]
+fn a_reused_address_belongs_to_the_running_bookie() {
+    for (stopped, zone) in [("a1", "b"), ("b1", "a")] {
+        let mut view = view(&["a1", "b1"]);
+        view.bookies.get_mut(&id(stopped)).unwrap().live = None;
+        assert_eq!(view.zone_at("h:1").as_deref(), Some(zone));
+    }
+}
+
+#[test]
 fn too_few_bookies_are_flagged() {
     let placement = placement(view(&["a1", "a2"]), 1);
     assert_eq!(placement.choose(3, &[]).len(), 2);

@@ -123,10 +123,14 @@ impl Config {
             (1_000..=60_000).contains(&self.lease_ms),
             "GM-6004: bookie.lease_ms must be 1000 to 60000"
         );
-        let port = self.advertised.rsplit_once(':').and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
+        let port = self
+            .advertised
+            .rsplit_once(':')
+            .filter(|(host, _)| !host.contains(':') || host.starts_with('['))
+            .and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
         anyhow::ensure!(
             self.advertised.is_empty() || port.is_some(),
-            "GM-6004: bookie.advertised (--advertised) is `{}`; expected host:port",
+            "GM-6004: bookie.advertised (--advertised) is `{}`; expected host:port, with an IPv6 address in brackets",
             self.advertised
         );
         let message_max =

@@ -101,7 +101,14 @@ pub(super) fn trial(pods: &[Pod]) -> Option<Trial<'_>> {
 /// The outdated pod in the worst state goes first, and among equals the one with the highest number.
 pub(super) fn next(pods: &[Pod]) -> Step {
     if let Some(trial) = trial(pods) {
-        return Step::WaitFor(trial.updated.clone());
+        // Pods that were created together all got the update. One is enough to try it.
+        let can_return = pods.iter().any(|pod| pod.is_outdated && pod.state > State::Stopped);
+        let is_surplus =
+            |pod: &&Pod| !pod.is_outdated && pod.state == State::Stopped && *pod != trial.updated;
+        return match pods.iter().find(is_surplus) {
+            Some(surplus) if can_return => Step::Delete(surplus.clone()),
+            _ => Step::WaitFor(trial.updated.clone()),
+        };
     }
     let Some(next) = pods.iter().rev().filter(|pod| pod.is_outdated).min_by_key(|pod| pod.state) else {
         return pods.iter().find(|pod| pod.state < State::Ready).cloned().map_or(Step::Done, Step::WaitFor);
@@ -134,6 +141,8 @@ mod tests {
             ([old(Stopped), old(Running), new(Running)], "waiting until 2 is ready"),
             ([old(Stopped), old(Stopped), new(Stopped)], "waiting until 2 is ready"),
             ([old(Stopped), old(Available), new(Available)], "replacing 0"),
+            ([new(Stopped), old(Available), new(Stopped)], "replacing 0"),
+            ([new(Stopped), old(Stopped), new(Stopped)], "waiting until 2 is ready"),
             ([new(Ready); 3], "all pods"),
         ] {
             let pod = |at: usize| Pod {

@@ -20,14 +20,14 @@ pub(crate) async fn serve(
     shards: &Arc<Shards>,
     shard: &Arc<Coordinator>,
     wire: &mut Wire,
-    mut applicant: Box<Applicant>,
+    applicant: Box<Applicant>,
     login_lost: impl Future<Output = Reason>,
 ) {
     // A child token has its own lock, so connections do not contend when they poll it.
     let ended = shard.ended.child_token();
     wire.reader.count_in(shards.deps.core.receive_budget(), &applicant.address);
     let keep_alive =
-        applicant.connect.limit_keep_alive(shards.deps.core.config().mqtt_keep_alive_max_seconds);
+        applicant.connect.server_keep_alive(shards.deps.core.config().mqtt_keep_alive_max_seconds);
     let Some(cx) = Box::pin(attach(shards, shard, &wire.output, applicant, &ended)).await else { return };
     let version = cx.connect.version;
     let core = &shards.deps.core;

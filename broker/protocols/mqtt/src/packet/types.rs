@@ -48,13 +48,11 @@ impl Connect {
         (self.keep_alive_secs > 0).then(|| Duration::from_millis(u64::from(self.keep_alive_secs) * 1500))
     }
 
-    /// Lowers the keep-alive to `max_secs`, unless that is 0 or the client uses MQTT 3. Returns the new value.
-    pub(crate) fn limit_keep_alive(&mut self, max_secs: u16) -> Option<u16> {
-        if max_secs == 0 || self.version != Version::V5 || (1..=max_secs).contains(&self.keep_alive_secs) {
-            return None;
-        }
-        self.keep_alive_secs = max_secs;
-        Some(max_secs)
+    /// The keep-alive to announce: `max_secs`, unless that is 0, or the client uses MQTT 3 or a shorter one. It is not
+    /// enforced, because some clients ignore it.
+    pub(crate) fn server_keep_alive(&self, max_secs: u16) -> Option<u16> {
+        (max_secs > 0 && self.version == Version::V5 && !(1..=max_secs).contains(&self.keep_alive_secs))
+            .then_some(max_secs)
     }
 }
 

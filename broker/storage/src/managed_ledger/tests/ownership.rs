@@ -142,6 +142,15 @@ async fn a_ledger_whose_bookie_died_with_its_owner_is_readable_at_once_and_then_
         assert_ne!(b.append(3..5).await[0].ledger, before[0].ledger);
         assert!(b.ml.stats().ledgers[0].under_replicated);
         assert_entries(&b.read_all(before[0]).await, 0, 5);
+        if has_producer {
+            b.ml.trim(None, Retention::NONE);
+            assert!(!b.ml.is_being_trimmed(before[0].ledger), "other topics are still loading");
+            let now_ms = rig.clock.wall_ms();
+            let due_ms = b.ml.next_trim_ms(None, Retention::NONE, now_ms).unwrap();
+            rig.clock.advance(Duration::from_millis(due_ms - now_ms));
+        }
+        b.ml.trim(None, Retention::NONE);
+        assert!(b.ml.is_being_trimmed(before[0].ledger));
     }
 }
 
