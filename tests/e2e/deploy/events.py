@@ -10,6 +10,7 @@ from . import autoscaling, secure_releases
 from .clients import request
 from .commands import LIMIT_S, ROOT, refused, run, until
 from .kubernetes import CHART, PROTOCOLS, THREE_ZONES, TRIAL, WAIT, Release, is_ready
+from .load import check_delivery
 
 BOOKIES = [f"geminga-bookie-{number}" for number in range(3)]
 
@@ -92,6 +93,9 @@ def cut_off_a_zone(release, load):
     await_progress(load.publishers, time.monotonic(), LIMIT_S)
     run("ip", "link", "set", node, "master", "cluster")
     until(lambda: all(map(is_ready, release.get("pods")["items"])), "the zone returns")
+    for clients in started:
+        for client, consumer in zip(clients, load.consumers, strict=True):
+            check_delivery(client.noted(), consumer)
 
 
 def run_events(release, load, *events):
