@@ -1,43 +1,83 @@
-//! Whether a binding of a topic or headers exchange matches a message.
+//! Finds the bindings of a topic or headers exchange that match a message.
 
 use crate::wire::{Table, Value};
-
-/// The words of a pattern before its first wildcard.
-pub(super) fn literal_prefix(pattern: &str) -> &str {
-    let literal = pattern.split('.').take_while(|word| !matches!(*word, "*" | "#"));
-    &pattern[..literal.map(|word| word.len() + 1).sum::<usize>().saturating_sub(1)]
-}
-
-/// The literal prefixes of all patterns that can match a key.
-pub(super) fn prefixes(key: &str) -> impl Iterator<Item = &str> {
-    ["", key].into_iter().chain(key.match_indices('.').map(|(end, _)| &key[..end]))
-}
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
 
 /// The empty key has no words.
 fn words(text: &str) -> impl Iterator<Item = &str> + Clone {
     text.split('.').skip(text.is_empty().into())
 }
 
-/// `*` matches one word, and `#` any number. Only the latest `#` is retried, so the time is at most quadratic.
-pub(super) fn topic_matches(pattern: &str, key: &str) -> bool {
-    let mut pattern = words(pattern);
-    let mut key = words(key);
-    let mut retry = None;
-    loop {
-        let expected = pattern.next();
-        if expected == Some("#") {
-            retry = Some((pattern.clone(), key.clone()));
-            continue;
-        }
-        match (expected, key.next(), &mut retry) {
-            (_, None, _) => return expected.is_none(),
-            (Some(expected), Some(word), _) if expected == "*" || expected == word => {}
-            (_, _, Some((after_hash, rest))) => {
-                rest.next();
-                pattern = after_hash.clone();
-                key = rest.clone();
+/// Visits the value of each pattern that matches `key`, once. `*` matches one word, and `#` any number.
+///
+/// The sorted map serves as a trie, so the search enters only the patterns whose start matches. `prefix` is a buffer.
+pub(super) fn for_each_topic_match<'a, T>(
+    patterns: &'a BTreeMap<String, T>,
+    key: &str,
+    prefix: &mut String,
+    mut visit: impl FnMut(&'a T),
+) {
+    if key.is_empty() {
+        patterns.get("").into_iter().for_each(&mut visit);
+    }
+    prefix.clear();
+    TopicSearch { patterns, prefix, expanded: BTreeSet::new(), visit }.descend(words(key), false);
+}
+
+struct TopicSearch<'a, 'b, T, F> {
+    patterns: &'a BTreeMap<String, T>,
+    /// The start of a pattern that matches the words so far.
+    prefix: &'b mut String,
+    /// The prefixes that end with a second or later `#`, and have been searched. Their first search begins at the earliest
+    /// word, so it covers all others. Repeating it would take exponential time.
+    expanded: BTreeSet<&'a str>,
+    visit: F,
+}
+
+impl<'a, T, F: FnMut(&'a T)> TopicSearch<'a, '_, T, F> {
+    /// Extends the prefix, and returns the first pattern that starts with it.
+    fn extend(&mut self, text: &str) -> Option<(&'a str, &'a T)> {
+        self.prefix.push_str(text);
+        let prefix = self.prefix.as_str();
+        let (pattern, value) = self.patterns.range::<str, _>((Included(prefix), Unbounded)).next()?;
+        pattern.starts_with(prefix).then_some((pattern, value))
+    }
+
+    /// Tries each possible next word of a pattern against the remaining `words` of the key.
+    fn descend<'k>(&mut self, mut words: impl Iterator<Item = &'k str> + Clone, follows_hash: bool) {
+        let length = self.prefix.len();
+        self.expand_hash(words.clone(), follows_hash);
+        self.prefix.truncate(length);
+        let Some(word) = words.next() else { return };
+        let is_last = words.clone().next().is_none();
+        let literal = Some(word).filter(|word| !matches!(*word, "*" | "#"));
+        for step in literal.into_iter().chain(["*"]) {
+            if let Some((pattern, value)) = self.extend(step) {
+                if is_last && pattern.len() == self.prefix.len() {
+                    (self.visit)(value);
+                }
+                if self.extend(".").is_some() {
+                    self.descend(words.clone(), follows_hash);
+                }
             }
-            (_, _, None) => return false,
+            self.prefix.truncate(length);
+        }
+    }
+
+    fn expand_hash<'k>(&mut self, mut words: impl Iterator<Item = &'k str> + Clone, follows_hash: bool) {
+        let Some((pattern, value)) = self.extend("#") else { return };
+        if follows_hash && !self.expanded.insert(&pattern[..self.prefix.len()]) {
+            return;
+        }
+        if pattern.len() == self.prefix.len() {
+            (self.visit)(value);
+        }
+        if self.extend(".").is_some() {
+            self.descend(words.clone(), true);
+            while words.next().is_some() {
+                self.descend(words.clone(), true);
+            }
         }
     }
 }
@@ -75,21 +115,30 @@ mod tests {
         }
     }
 
+    fn matches(patterns: BTreeSet<String>, key: &str) -> Vec<String> {
+        let patterns: BTreeMap<_, _> = patterns.into_iter().map(|it| (it.clone(), it)).collect();
+        let mut found = Vec::new();
+        for_each_topic_match(&patterns, key, &mut String::new(), |it| found.push(it.clone()));
+        found.sort();
+        found
+    }
+
     #[test]
-    fn patterns_match_as_defined_and_are_found_by_their_prefix() {
+    fn patterns_match_as_defined() {
+        const WORDS: [&str; 8] = ["a", "a-", "ä", "", "*", "#", "#", "#a"];
         let mut rng = Rng::seeded(1);
         let mut random = || {
             let words: Vec<_> =
-                (0..rng.below(6)).map(|_| ["a", "b", "", "*", "#"][rng.below(5) as usize]).collect();
+                (0..rng.below(6)).map(|_| WORDS[rng.below(WORDS.len() as u64) as usize]).collect();
             words.join(".")
         };
-        for _ in 0..20_000 {
-            let pattern = random();
+        for _ in 0..2000 {
+            let patterns: BTreeSet<_> = (0..30).map(|_| random()).collect();
             let key = random();
-            let expected = by_definition(&Vec::from_iter(words(&pattern)), &Vec::from_iter(words(&key)));
-            assert_eq!(topic_matches(&pattern, &key), expected, "{pattern} {key}");
-            assert!(!expected || prefixes(&key).any(|prefix| prefix == literal_prefix(&pattern)));
+            let mut expected = Vec::from_iter(patterns.clone());
+            expected.retain(|it| by_definition(&Vec::from_iter(words(it)), &Vec::from_iter(words(&key))));
+            assert_eq!(matches(patterns, &key), expected, "{key}");
         }
-        assert!(!topic_matches(&("#.a.".repeat(60) + "b"), &"a.".repeat(127)));
+        assert!(matches(["#.a.".repeat(60) + "b"].into(), &"a.".repeat(127)).is_empty());
     }
 }

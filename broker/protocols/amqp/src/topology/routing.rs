@@ -1,7 +1,7 @@
 //! Finds the queues that a message reaches.
 
 use super::hashing;
-use super::matching::{headers_match, prefixes, topic_matches};
+use super::matching::{for_each_topic_match, headers_match};
 use super::rows::{Destination, ExchangeKind};
 use super::state::{ExchangeEntry, QueueEntry, Topology};
 use crate::wire::{Properties, Table, Value};
@@ -33,6 +33,8 @@ pub(crate) struct Targets {
     pub(crate) queues: Vec<Arc<QueueEntry>>,
     /// The delayed exchanges that keep the message, and [`BRIDGE`] if it passes it on.
     pub(crate) exchanges: Vec<String>,
+    /// A buffer for the search among topic patterns.
+    prefix: String,
 }
 
 impl Targets {
@@ -53,7 +55,7 @@ pub(crate) fn delay_ms(headers: Table<'_>) -> Option<u64> {
 pub(crate) fn route(topology: &Topology, exchange: &str, message: Routed<'_>, targets: &mut Targets) {
     let routing_key = message.routing_key;
     let headers = message.properties.headers();
-    let Targets { queues, exchanges } = targets;
+    let Targets { queues, exchanges, prefix } = targets;
     exchanges.clear();
     let extra = ["CC", "BCC"].into_iter().filter_map(|name| headers.get(name));
     let extra = extra.flat_map(|keys| keys.items().take(EXTRA_KEYS_MAX)).filter_map(Value::text);
@@ -76,7 +78,7 @@ pub(crate) fn route(topology: &Topology, exchange: &str, message: Routed<'_>, ta
         exchanges.extend((name == BRIDGE && (message.is_bridged)()).then(|| name.to_owned()));
         let mut follow = |other| waiting.extend((other != exchange && seen.insert(other)).then_some(other));
         let mut alternate = entry.alternate.as_deref();
-        for_each_match(entry, keys(), message, |destination| {
+        for_each_match(entry, keys(), message, prefix, |destination| {
             alternate = None;
             match destination {
                 Destination::Queue(name) => queues.extend(topology.queues.get(name).cloned()),
@@ -93,7 +95,8 @@ fn for_each_match<'a, 'k>(
     exchange: &'a ExchangeEntry,
     keys: impl Iterator<Item = &'k str>,
     message: Routed<'_>,
-    visit: impl FnMut(&'a Destination),
+    prefix: &mut String,
+    mut visit: impl FnMut(&'a Destination),
 ) {
     let indexed = |key: &str| exchange.index.get(key).into_iter().flatten();
     match exchange.routing {
@@ -107,9 +110,11 @@ fn for_each_match<'a, 'k>(
         }
         ExchangeKind::Direct => keys.flat_map(indexed).map(|it| &it.destination).for_each(visit),
         ExchangeKind::Topic => {
-            let matching =
-                |key| prefixes(key).flat_map(indexed).filter(move |it| topic_matches(&it.key, key));
-            keys.flat_map(matching).map(|it| &it.destination).for_each(visit);
+            for key in keys {
+                for_each_topic_match(&exchange.index, key, prefix, |bindings| {
+                    bindings.iter().for_each(|it| visit(&it.destination));
+                });
+            }
         }
         ExchangeKind::Headers => {
             let mut sorted: Vec<_> = message.properties.headers().iter().collect();

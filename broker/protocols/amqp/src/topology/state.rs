@@ -1,7 +1,6 @@
 //! The declarations of a virtual host, indexed for routing and deletion.
 
 use super::arguments::QueueArguments;
-use super::matching::literal_prefix;
 use super::policies::{Applied, Compiled, Policies};
 use super::rows::{Binding, Change, Destination, Exchange, ExchangeKind, Owner, Policy, Queue, Row};
 use crate::error::Exception;
@@ -36,7 +35,7 @@ pub(crate) struct ExchangeEntry {
     /// Its own, or that of its policy.
     pub(crate) alternate: Option<String>,
     pub(super) policy: Option<Arc<Compiled>>,
-    /// The bindings that start here, by the part of their key that must match literally.
+    /// The bindings that start here, by their key if the exchange routes by it.
     pub(super) index: Index<String>,
 }
 
@@ -52,8 +51,7 @@ impl ExchangeEntry {
 
     fn index_key(&self, binding: &Binding) -> String {
         match self.routing {
-            ExchangeKind::Direct => binding.key.clone(),
-            ExchangeKind::Topic => literal_prefix(&binding.key).to_owned(),
+            ExchangeKind::Direct | ExchangeKind::Topic => binding.key.clone(),
             _ => String::new(),
         }
     }
