@@ -90,6 +90,14 @@ impl LogReader {
         let _changed_or_unloaded = self.published.changed().await;
     }
 
+    /// Like [`Self::changed`], without borrowing the reader or keeping the topic loaded.
+    pub fn next_change(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut published = self.published.clone();
+        async move {
+            let _changed_or_unloaded = published.changed().await;
+        }
+    }
+
     /// Waits for matching bounds, without keeping the topic loaded. Returns `false` if it is unloaded first.
     pub fn into_wait(self, matches: impl Fn(Bounds) -> bool + Send) -> impl Future<Output = bool> + Send {
         let mut published = self.published;

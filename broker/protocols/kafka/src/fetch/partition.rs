@@ -42,6 +42,8 @@ pub(super) struct Partition {
     pub(super) batches: Vec<(u64, Bytes)>,
     /// More is stored than fits into this response.
     pub(super) is_full: bool,
+    /// The response leaves it out, because the session has nothing new to report.
+    pub(super) is_omitted: bool,
 }
 
 impl Partition {

@@ -2,6 +2,7 @@
 
 use super::partition::Partition;
 use super::response;
+use super::session::Session;
 use super::source::Source;
 use crate::catalog::TopicInfo;
 use crate::context::Context;
@@ -24,46 +25,113 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const CONCURRENCY: usize = 16;
 /// The longest wait, during which the connection's later requests are not served.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
-/// A reader is dropped when no request has named it for this long.
+/// A reader is dropped when no request has used it for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Readers by topic id and partition, with the time of their last use.
+/// The session epochs of a request that opens a session, and of one that has none.
+const OPENING_EPOCH: i32 = 0;
+const NO_SESSION_EPOCH: i32 = -1;
+
 #[derive(Default)]
-pub(crate) struct Readers(HashMap<(Uuid, i32), (Source, Mono)>);
+pub(crate) struct Readers {
+    /// By topic id and partition, with the time of their last use.
+    open: HashMap<(Uuid, i32), (Source, Mono)>,
+    next_expiry: Mono,
+    session: Option<Box<Session>>,
+}
+
+/// The state of one request.
+struct Progress {
+    partitions: Vec<Partition>,
+    /// The size of their batches.
+    total: usize,
+    deadline: Mono,
+}
 
 impl Readers {
     /// Returns the body of the response.
-    pub(crate) async fn fetch(&mut self, cx: &Context, request: FetchRequest) -> Vec<Bytes> {
-        if request.session_epoch > 0 {
-            return response::encode(cx.version, Some(ResponseError::FetchSessionIdNotFound), &[], &[]);
+    pub(crate) async fn fetch(&mut self, cx: &Context, mut request: FetchRequest) -> Vec<Bytes> {
+        let mut session = match self.take_session(cx, &request) {
+            Ok(session) => session,
+            Err(code) => return response::encode(cx.version, Err(code), &[], &[]),
+        };
+        let clock = cx.shared.core.clock();
+        if let Some(session) = &mut session {
+            session.update(&request, clock.mono());
+            request.topics = session.active_topics(0);
         }
-        let mut partitions =
-            Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
+        session.take_if(|it| it.is_empty());
+        let mut partitions = self.read(cx, &mut request, session.as_deref_mut()).await;
+        session.take_if(|it| !it.finish(&mut partitions));
+        let id = session.as_ref().map_or(0, |it| it.id);
+        let body = response::encode(cx.version, Ok(id), &request.topics, &partitions);
+        self.session = session.or(self.session.take());
+        let now = clock.mono();
+        if now >= self.next_expiry {
+            self.next_expiry = now + IDLE_MAX / 10;
+            self.open.retain(|_, (_, used)| now < *used + IDLE_MAX);
+        }
+        self.open.extend(partitions.into_iter().filter_map(|it| Some((it.key, (it.reader?, now)))));
+        body
+    }
+
+    fn take_session(
+        &mut self,
+        cx: &Context,
+        request: &FetchRequest,
+    ) -> Result<Option<Box<Session>>, ResponseError> {
+        if matches!(request.session_epoch, OPENING_EPOCH | NO_SESSION_EPOCH) {
+            self.session.take_if(|it| it.id == request.session_id);
+            // A relay splits each request among the owners, so it needs all partitions in each.
+            let opens = request.session_epoch == OPENING_EPOCH && !cx.is_relayed();
+            return Ok(opens.then(|| Box::new(Session::new(cx.version))));
+        }
+        let session = self.session.as_ref().filter(|it| it.id == request.session_id);
+        session.ok_or(ResponseError::FetchSessionIdNotFound)?.check(request, cx.version)?;
+        Ok(self.session.take())
+    }
+
+    /// Returns a result for each partition of the request, to which it adds those of the session that become active.
+    async fn read(
+        &mut self,
+        cx: &Context,
+        request: &mut FetchRequest,
+        mut session: Option<&mut Session>,
+    ) -> Vec<Partition> {
+        let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
+        let mut progress = Progress {
+            partitions: Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum()),
+            total: 0,
+            deadline: cx.shared.core.clock().mono() + wait,
+        };
         let mut authorized = Vec::with_capacity(request.topics.len());
-        for asked in &request.topics {
-            let topic = authorize(cx, asked).await;
-            let start = partitions.len();
-            self.add_topic(cx, asked, &topic, request.isolation_level != 0, &mut partitions).await;
-            authorized.extend(topic.map(|topic| (topic, start..partitions.len())));
-        }
-        let may_read = |info: &TopicInfo| cx.allows_topic(TopicOperation::Consume, &info.topic);
-        let check = || authorized.iter().all(|(topic, _)| may_read(topic)).then_some(()).ok_or(());
-        tokio::select! {
-            biased;
-            () = collect(cx, &request, &mut partitions) => {}
-            () = cx.session.revoked(check) => {}
+        let mut opened = 0;
+        loop {
+            for asked in &request.topics[opened..] {
+                let topic = authorize(cx, asked).await;
+                let start = progress.partitions.len();
+                self.add_topic(cx, asked, &topic, request.isolation_level != 0, &mut progress.partitions)
+                    .await;
+                authorized.extend(topic.map(|topic| (topic, start..progress.partitions.len())));
+            }
+            opened = request.topics.len();
+            let may_read = |info: &TopicInfo| cx.allows_topic(TopicOperation::Consume, &info.topic);
+            let check = || authorized.iter().all(|(topic, _)| may_read(topic)).then_some(()).ok_or(());
+            let added = tokio::select! {
+                biased;
+                added = collect(cx, request, &mut progress, session.as_deref_mut()) => added,
+                () = cx.session.revoked(check) => None,
+            };
+            let Some(added) = added else { break };
+            request.topics.extend(added);
         }
         // A record can arrive before the notice of a revocation does.
         for (topic, range) in authorized {
             if let Err(code) = cx.check_topic(TopicOperation::Consume, &topic.topic) {
-                partitions[range].iter_mut().for_each(|partition| partition.refuse(code));
+                progress.partitions[range].iter_mut().for_each(|partition| partition.refuse(code));
             }
         }
-        let body = response::encode(cx.version, None, &request.topics, &partitions);
-        let now = cx.shared.core.clock().mono();
-        self.0.retain(|_, (_, used)| now < *used + IDLE_MAX);
-        self.0.extend(partitions.into_iter().filter_map(|it| Some((it.key, (it.reader?, now)))));
-        body
+        progress.partitions
     }
 
     async fn add_topic(
@@ -81,11 +149,20 @@ impl Readers {
             let key = (id, asked.partition);
             let bytes_max = asked.partition_max_bytes.max(0) as usize;
             let reader =
-                self.0.remove(&key).and_then(|(mut reader, _)| reader.recent_bounds().map(|_| reader));
+                self.open.remove(&key).and_then(|(mut reader, _)| reader.recent_bounds().map(|_| reader));
             let query =
                 LogQuery { from: asked.fetch_offset as u64, bytes_max, committed_only, prefers_compacted };
             let error = topic.as_ref().err().copied();
-            Partition { key, reader, error, query, bounds: None, batches: Vec::new(), is_full: false }
+            Partition {
+                key,
+                reader,
+                error,
+                query,
+                bounds: None,
+                batches: Vec::new(),
+                is_full: false,
+                is_omitted: false,
+            }
         }));
         let Ok(topic) = topic else { return };
         let mut missing: Vec<_> = all[start..].iter_mut().filter(|it| it.reader.is_none()).collect();
@@ -116,31 +193,47 @@ async fn open(cx: &Context, topic: &TopicInfo, partition: &mut Partition) {
 }
 
 /// Reads until the response has enough bytes, a partition is full or has failed, or the wait is over.
-async fn collect(cx: &Context, request: &FetchRequest, partitions: &mut [Partition]) {
+/// It returns early with further partitions, if the session makes them active.
+async fn collect(
+    cx: &Context,
+    request: &FetchRequest,
+    progress: &mut Progress,
+    mut session: Option<&mut Session>,
+) -> Option<Vec<FetchTopic>> {
     let clock = cx.shared.core.clock();
-    let mut total = 0;
-    let deadline = clock.mono() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
+    let deadline = progress.deadline;
+    let partitions = &mut progress.partitions;
     let total_max = (request.max_bytes.max(1) as usize).min(RESPONSE_BYTES_MAX);
     loop {
         for partition in partitions.iter_mut() {
             partition.refresh(cx).await;
         }
         let now = clock.mono();
-        read_once(cx, partitions, now, &mut total, total_max).await;
-        let is_done = partitions.is_empty() || partitions.iter().any(|it| it.is_full || it.error.is_some());
+        read_once(cx, partitions, now, &mut progress.total, total_max).await;
+        let is_done = (partitions.is_empty() && session.is_none())
+            || partitions.iter().any(|it| it.is_full || it.error.is_some());
         if is_done
-            || total >= (request.min_bytes.max(0) as usize).min(total_max)
+            || progress.total >= (request.min_bytes.max(0) as usize).min(total_max)
             || now >= deadline
             || cx.is_interrupted()
         {
-            return;
+            return None;
         }
         let wake = partitions.iter().filter_map(Partition::readable_at).fold(deadline, Mono::min);
-        let changed = select_all(
-            partitions.iter_mut().filter_map(Partition::live_reader).map(|it| Box::pin(it.changed())),
-        );
+        let known = partitions.len();
+        let activated = async {
+            let session = session.as_mut()?;
+            session.changed().await;
+            Some(session.active_topics(known))
+        };
+        let changed = async {
+            let waits =
+                partitions.iter_mut().filter_map(Partition::live_reader).map(|it| Box::pin(it.changed()));
+            if known == 0 { std::future::pending().await } else { drop(select_all(waits).await) }
+        };
         tokio::select! {
             biased;
+            Some(added) = activated => return Some(added),
             _changed_or_due = tokio::time::timeout(wake.saturating_sub(now), changed) => {}
             () = cx.interrupted() => {}
         }

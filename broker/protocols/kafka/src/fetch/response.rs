@@ -12,30 +12,32 @@ const FLEXIBLE: i16 = 12;
 /// The first version that names topics by id.
 pub(super) const TOPIC_IDS: i16 = 13;
 
-/// `partitions` has the partitions of all `topics`, in order.
+/// `partitions` has the partitions of all `topics`, in order. `session` is its id, or 0 for none.
 pub(super) fn encode(
     version: i16,
-    error: Option<ResponseError>,
+    session: Result<i32, ResponseError>,
     topics: &[FetchTopic],
     partitions: &[Partition],
 ) -> Vec<Bytes> {
     let mut writer = Writer::new(version >= FLEXIBLE, 512 + 64 * partitions.len());
     writer.out.put_i32(0); // throttle time
     if version >= 7 {
-        writer.out.put_i16(error.map_or(0, |error| error.code()));
-        writer.out.put_i32(0); // no session
+        writer.out.put_i16(session.err().map_or(0, |error| error.code()));
+        writer.out.put_i32(session.unwrap_or(0));
     }
-    writer.length(topics.len());
-    let mut rest = partitions.iter();
-    for topic in topics {
+    let grouped = topics
+        .iter()
+        .scan(partitions, |rest, topic| Some((topic, rest.split_off(..topic.partitions.len())?)));
+    let grouped = grouped.filter(|(_, own)| own.is_empty() || own.iter().any(|it| !it.is_omitted));
+    writer.length(grouped.clone().count());
+    for (topic, own) in grouped {
         match version {
             TOPIC_IDS.. => writer.out.put_slice(topic.topic_id.as_bytes()),
             _ => writer.nullable_text(Some(&topic.topic)),
         }
-        writer.length(topic.partitions.len());
-        rest.by_ref()
-            .take(topic.partitions.len())
-            .for_each(|partition| put_partition(&mut writer, version, partition));
+        let included = own.iter().filter(|it| !it.is_omitted);
+        writer.length(included.clone().count());
+        included.for_each(|partition| put_partition(&mut writer, version, partition));
         writer.end_struct();
     }
     writer.end_struct();
@@ -84,6 +86,7 @@ mod tests {
             bounds: Some(Bounds { first: 1, stable: 2, end: 4 }),
             batches: batches.iter().map(|batch| (0, batch.clone())).collect(),
             is_full: false,
+            is_omitted: false,
         }];
         let asked = FetchTopic::default().with_topic(name.clone().into()).with_topic_id(id);
         let asked = [asked.with_partitions(vec![Default::default()])];
@@ -95,7 +98,7 @@ mod tests {
         for version in 4..=17 {
             let mut expected = BytesMut::new();
             response.encode(&mut expected, version).unwrap();
-            assert_eq!(encode(version, None, &asked, &partitions).concat(), expected, "version {version}");
+            assert_eq!(encode(version, Ok(0), &asked, &partitions).concat(), expected, "version {version}");
         }
     }
 }

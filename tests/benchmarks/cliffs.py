@@ -1,0 +1,125 @@
+"""Compares the server's CPU time per message in a large and a small case of workloads whose cost must not grow.
+
+Each case has its own standalone server, and the two alternate after a warm-up. A missed target does not fail the command.
+Needs Linux, and a JDK 17 or newer with Maven.
+"""
+
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from statistics import median
+
+import pika
+
+from e2e.kafka.clients import Kafka
+from harness.ports import host_and_port
+from harness.waiting import wait_until
+
+from . import apache_kafka, geminga, machine
+from .comparison import main, row
+from .plan import SHORT, SMOKE, Plan
+from .service import Service
+
+PLAN = replace(SHORT, rounds=5, disk_gb=2)
+# `--smoke` divides all sizes by this.
+SMOKE_DIVISOR = 100
+BINDING_CONNECTIONS = 16
+# Passes the given number of messages through the server.
+Round = Callable[[int], None]
+
+
+@contextmanager
+def topic_bindings(service: Service, count: int) -> Iterator[Round]:
+    address = pika.ConnectionParameters(*host_and_port(service.address), heartbeat=0)
+
+    def bind(first: int) -> None:
+        with pika.BlockingConnection(address) as own:
+            binder = own.channel()
+            for number in range(first, count, BINDING_CONNECTIONS):
+                binder.queue_bind("devices", "amq.topic", f"*.dev.{number}")
+
+    def publish(messages: int) -> None:
+        for number in range(messages):
+            channel.basic_publish("amq.topic", f"site.dev.{number % count}", bytes(100))
+        wait_until(lambda: channel.queue_declare("devices", passive=True).method.message_count == messages, "all are routed")
+        channel.queue_purge("devices")
+
+    with pika.BlockingConnection(address) as connection, ThreadPoolExecutor(BINDING_CONNECTIONS) as pool:
+        channel = connection.channel()
+        channel.queue_declare("devices", durable=True)
+        list(pool.map(bind, range(BINDING_CONNECTIONS)))
+        yield publish
+
+
+@contextmanager
+def idle_partitions(service: Service, count: int) -> Iterator[Round]:
+    """Each record is consumed before the next is sent, so both cases need the same number of fetches."""
+
+    def exchange(messages: int) -> None:
+        for _ in range(messages):
+            producer.produce(topic, b"record", partition=0)
+            if not consumer.stdout or consumer.stdout.readline() != b"record\n":
+                raise RuntimeError("the Java consumer did not print a record")
+
+    with Kafka(service.address) as kafka:
+        topic = kafka.topic(count)
+        producer = kafka.producer(linger_ms=0)
+        flags = [f"--bootstrap-server={service.address}", f"--topic={topic}", "--from-beginning", "--timeout-ms=300000"]
+        command = [*apache_kafka.java(), "org.apache.kafka.tools.consumer.ConsoleConsumer", *flags]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as consumer:
+            try:
+                yield exchange
+            finally:
+                consumer.kill()
+
+
+@dataclass(frozen=True)
+class Cliff:
+    title: str
+    protocol: str
+    prepare: Callable[[Service, int], AbstractContextManager[Round]]
+    sizes: tuple[int, int]
+    messages: int
+    ratio_max: float
+
+
+CLIFFS = [
+    Cliff("AMQP topic bindings `*.dev.N`", "amqp", topic_bindings, (20_000, 200), messages=5000, ratio_max=1.2),
+    Cliff("Partitions of a Java consumer, one active", "kafka", idle_partitions, (1000, 10), messages=1000, ratio_max=1.5),
+]
+
+
+def measure(cliff: Cliff, binary: Path, plan: Plan, root: Path) -> str:
+    divisor = SMOKE_DIVISOR if plan is SMOKE else 1
+    sizes = [max(1, size // divisor) for size in cliff.sizes]
+    messages = cliff.messages // divisor
+    large: list[float] = []
+    small: list[float] = []
+    with ExitStack() as stack:
+        cases = []
+        for size, samples in zip(sizes, (large, small), strict=True):
+            service = stack.enter_context(geminga.standalone(binary, Path(tempfile.mkdtemp(dir=root)), protocol=cliff.protocol))
+            run = stack.enter_context(cliff.prepare(service, size))
+            run(messages)
+            cases.append((service.pids[0], run, samples))
+        for _ in range(plan.rounds):
+            cases.reverse()
+            for pid, run, samples in cases:
+                before = machine.cpu_seconds(pid)
+                run(messages)
+                samples.append(1e6 * (machine.cpu_seconds(pid) - before) / messages)
+    is_met = median(large) <= cliff.ratio_max * median(small)
+    return row(cliff.title, f"{sizes[0]} and {sizes[1]}", large, small, f"≤ {cliff.ratio_max}", is_met)
+
+
+def compare(binary: Path, plan: Plan, root: Path) -> str:
+    header = ["| Workload | Sizes | Large, µs | Small, µs | Ratio (range of the rounds) | Target |", "|---|---|--:|--:|--:|---|"]
+    return "\n".join([*header, *(measure(cliff, binary, plan, root) for cliff in CLIFFS)])
+
+
+if __name__ == "__main__":
+    main("cliffs", __doc__, PLAN, compare)
