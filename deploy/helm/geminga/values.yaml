@@ -99,6 +99,8 @@ broker:
     behavior: {}
   # Clients stay on the address that they came by, and brokers relay to a topic's owner. external.enabled implies it.
   relay: false
+  # Clients inside the cluster first connect to a broker in their own zone, and so never to a zone that is cut off. Needs Kubernetes 1.31.
+  preferSameZone: false
   # With TLS, the broker or bookie with the address 10.1.2.3 advertises 10-1-2-3.DOMAIN. Default: NAMESPACE.pod.CLUSTER-DOMAIN.
   podDomain: ""
   # Further keys of [broker], such as {service: {cache: 256MiB}}.

@@ -67,11 +67,21 @@ def remove_a_bookie(release):
         assert "bookie-3" not in run(*release.kubectl, "get", "persistentvolumeclaims")
 
 
-def cut_off_a_zone(release, load):
+def etcd_leader(release):
     def leads(pod):
         return re.search("^etcd_server_is_leader 1", request(f"http://{pod['status']['podIP']}:2381/metrics"), re.MULTILINE)
 
-    (node,) = (pod["spec"]["nodeName"] for pod in release.pods("etcd").values() if leads(pod))
+    (leader,) = filter(leads, release.pods("etcd").values())
+    return leader
+
+
+def cut_off_a_zone(release, load):
+    run(*release.upgrade("--set=broker.preferSameZone=true", *WAIT))
+    # The clients count as part of the first zone.
+    while (leader := etcd_leader(release))["spec"]["nodeName"] == "node1":
+        release.evict(leader["metadata"]["name"])
+        release.await_ready("etcd", 3)
+    node = leader["spec"]["nodeName"]
     (broker,) = (pod["status"]["podIP"] for pod in release.pods("broker").values() if pod["spec"]["nodeName"] == node)
     for protocol in CLIENTS:
         bundle = request(f"{release.http}/lookup/v2/topic/persistent/public/default/from-{protocol}/bundle").strip('"')
@@ -96,6 +106,7 @@ def cut_off_a_zone(release, load):
     for clients in started:
         for client, consumer in zip(clients, load.consumers, strict=True):
             check_delivery(client.noted(), consumer)
+    run(*release.upgrade("--set=broker.preferSameZone=false", *WAIT))
 
 
 def run_events(release, load, *events):

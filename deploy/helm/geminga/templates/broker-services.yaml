@@ -12,6 +12,9 @@ metadata:
   {{- include "geminga.metadata" (list . "broker") | nindent 2 }}
     geminga/metrics: "true"
 spec:
+  {{- if .Values.broker.preferSameZone }}
+  trafficDistribution: PreferClose
+  {{- end }}
   {{- include "geminga.brokerEndpoints" . | nindent 2 }}
   {{- /* Not on the external service: Kafka clients connect to each broker's own address. */}}
     {{- range $name, $port := include "geminga.kafkaPorts" . | fromYaml }}
