@@ -133,14 +133,13 @@ mod tests {
     async fn a_report_is_written_again_after_a_late_write_has_replaced_it() {
         let cluster = TestCluster::new(1);
         let server = cluster.start(Default::default()).await;
-        let reports = Arc::new(LinkReports::new(server.node.topics.storage.clone(), "a:1"));
-        let running = reports.clone();
-        tokio::spawn(async move { running.exchange().await });
+        let reports = LinkReports::new(server.node.topics.storage.clone(), "a:1");
+        let mut exchange = Box::pin(reports.exchange());
         reports.publish(&Report { is_isolated: true, ..Report::default() });
-        sleep(2 * INTERVAL).await;
+        timeout(2 * INTERVAL, &mut exchange).await.unwrap_err();
         let late = Op::put(reports.key.clone(), encode(&Report::default()));
         cluster.metadata.txn(Txn { compares: Vec::new(), ops: vec![late] }).await.unwrap();
-        sleep(2 * INTERVAL).await;
+        timeout(2 * INTERVAL, &mut exchange).await.unwrap_err();
         assert!(reports.stored()[0].is_isolated);
     }
 }
