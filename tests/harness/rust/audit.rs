@@ -96,6 +96,11 @@ impl Auditor {
         Ok(all)
     }
 
+    /// Brokers keep running, and may have deleted a ledger since it was listed.
+    async fn is_deleted(&self, ledger: &ClosedLedger) -> Result<bool> {
+        Ok(self.ledgers().await?.iter().all(|it| it.id != ledger.id))
+    }
+
     /// Describes one replication problem. Returns `None` if every closed ledger is fully replicated and no
     /// ledger has entries recorded as needing repair.
     ///
@@ -122,7 +127,9 @@ impl Auditor {
             if !needs(&ledger, standing).none() {
                 return Ok(Some(format!("ledger {} needs {:?}", ledger.id, needs(&ledger, standing))));
             }
-            if let Some(wrong) = self.copies_lack(&ledger).await? {
+            if let Some(wrong) = self.copies_lack(&ledger).await?
+                && !self.is_deleted(&ledger).await?
+            {
                 return Ok(Some(wrong));
             }
         }
@@ -135,8 +142,12 @@ impl Auditor {
             let Some(ids) = ids_of(ledger, at) else { continue };
             for (slot, member) in fragment.ensemble.iter().enumerate() {
                 let member = member.as_ref().context("a vacancy")?;
-                let held = self.bookies.presence(member, ledger.id, ids).await;
-                let Ok(held) = held else { return Ok(Some(format!("{member} cannot be asked"))) };
+                let held = match self.bookies.presence(member, ledger.id, ids).await {
+                    Ok(held) => held,
+                    Err(error) => {
+                        return Ok(Some(format!("cannot ask {member} about ledger {}: {error}", ledger.id)));
+                    }
+                };
                 let job = Job { fragment: at, slot: slot as u32, ids, keep: None, copies: 0 };
                 if let Some(id) = first_missing(ledger.quorum, &job, &held.present) {
                     return Ok(Some(format!("{member} lacks entry {id} of ledger {}", ledger.id)));
@@ -178,9 +189,7 @@ impl Auditor {
                     self.copies(&ledger, ids, slot as u32, member, &mut known, &mut seen).await;
                 }
             }
-            // Brokers keep running, and may have deleted the ledger since it was listed.
-            if seen.unreadable.len() > unreadable && self.ledgers().await?.iter().all(|it| it.id != ledger.id)
-            {
+            if seen.unreadable.len() > unreadable && self.is_deleted(&ledger).await? {
                 seen.unreadable.truncate(unreadable);
             }
         }
