@@ -286,10 +286,10 @@ async fn the_store_logs_in_when_authentication_is_enabled() {
     assert!(matches!(refused, Err(MetaError::Unavailable(_))), "{refused:?}");
     let login = |password: &str| Config {
         user: Some(("root".into(), password.into())),
-        start_timeout: Duration::from_secs(1),
         ..Config::plain(vec![w.etcd.url()])
     };
-    let wrong = EtcdStore::connect(login("wrong"), &w.tasks).await.unwrap_err().to_string();
+    let wrong = Config { start_timeout: Duration::from_secs(1), ..login("wrong") };
+    let wrong = EtcdStore::connect(wrong, &w.tasks).await.unwrap_err().to_string();
     assert!(!wrong.contains("wrong") && wrong.contains(&w.etcd.url()), "{wrong}");
     assert!(!format!("{:?}", login("secret")).contains("secret"));
     let store = EtcdStore::connect(login("secret"), &w.tasks).await.unwrap();
