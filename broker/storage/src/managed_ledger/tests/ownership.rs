@@ -145,10 +145,10 @@ async fn a_ledger_whose_bookie_died_with_its_owner_is_readable_at_once_and_then_
         if has_producer {
             b.ml.trim(None, Retention::NONE);
             assert!(!b.ml.is_being_trimmed(before[0].ledger), "other topics are still loading");
-            let now_ms = rig.clock.wall_ms();
-            let due_ms = b.ml.next_trim_ms(None, Retention::NONE, now_ms).unwrap();
-            rig.clock.advance(Duration::from_millis(due_ms - now_ms));
         }
+        let now_ms = rig.clock.wall_ms();
+        let due_ms = b.ml.next_trim_ms(None, Retention::NONE, now_ms).unwrap();
+        rig.clock.advance(Duration::from_millis(due_ms.saturating_sub(now_ms)));
         b.ml.trim(None, Retention::NONE);
         assert!(b.ml.is_being_trimmed(before[0].ledger));
     }
