@@ -118,6 +118,9 @@ pub trait EntryEncoder {
     /// Names the Pulsar schema of all values, if the format can.
     fn set_schema_version(&mut self, _version: SchemaVersion) {}
 
+    /// Gives the following messages an earliest time of delivery, in milliseconds since 1970, if the format can.
+    fn set_delivery_time(&mut self, _at_ms: u64) {}
+
     /// Returns the payload, and its size before compression.
     fn finish(self: Box<Self>) -> Result<(Bytes, usize), Opaque>;
 }
@@ -388,8 +391,16 @@ impl EntryFormats {
     /// The entry's payload in another format, and its size before compression.
     pub fn convert(&self, read: &ReadEntry, to: Kind) -> Result<(Bytes, usize), Opaque> {
         let mut encoder = self.of(to)?.encoder(&read.entry.header);
+        if let Some(at_ms) = self.delivery_time(read) {
+            encoder.set_delivery_time(at_ms);
+        }
         self.decode(read, &mut |record| encoder.push(record))?;
         encoder.finish()
+    }
+
+    /// See [`EntryInfo::deliver_at_ms`]. Only native entries can have one.
+    pub fn delivery_time(&self, read: &ReadEntry) -> Option<u64> {
+        (read.entry.header.kind == NATIVE).then(|| self.inspect(read, false)?.deliver_at_ms)?
     }
 
     /// See [`EntryFormat::mixes_keys`]. The entry must have been converted.

@@ -1,4 +1,4 @@
-"""A Pulsar producer's delivery time holds for the work queues that read the log themselves."""
+"""A Pulsar producer's delivery time holds for the work queues of AMQP, Kafka and MQTT."""
 
 import time
 from collections.abc import Iterator
@@ -10,11 +10,14 @@ from pika.exceptions import ChannelClosedByBroker
 
 from e2e.amqp.clients import Amqp, Channel
 from e2e.kafka.clients import Kafka, acquire, unique
+from e2e.mqtt.clients import Client, Mqtt
 from harness import tools
 from harness.names import TOPICS
 from harness.server import Server
 
 HOUR = 3600
+# MQTT takes the key as the topic name.
+KEY = "jobs"
 
 
 def send(server: Server, topic: str, **delays: int) -> int:
@@ -23,7 +26,7 @@ def send(server: Server, topic: str, **delays: int) -> int:
         producer = client.create_producer(topic, batching_enabled=False)
         now = int(time.time())
         for body, seconds in delays.items():
-            producer.send(body.encode(), deliver_at=(now + seconds) * 1000 if seconds else None)
+            producer.send(body.encode(), partition_key=KEY, deliver_at=(now + seconds) * 1000 if seconds else None)
     return now
 
 
@@ -81,3 +84,37 @@ def test_a_share_group_waits(server: Server) -> None:
         start = send(server, topic, late=HOUR, now=0, soon=3)
         assert [(it.value(), it.delivery_count()) for it in acquire(member, 2)] == [(b"now", 1), (b"soon", 1)]
         assert time.time() >= start + 3
+
+
+def mqtt_member(mqtt: Mqtt, name: str) -> Client:
+    return mqtt.client(name, persistent=True).subscribe(f"$share/{name}/{KEY}")
+
+
+def test_an_mqtt_shared_subscription_waits_also_after_a_restart(server: Server) -> None:
+    name = unique("group")
+    with Mqtt(server.address_of("mqtt")) as mqtt:
+        member = mqtt_member(mqtt, name)
+        plain = mqtt.client().subscribe(KEY)
+        start = send(server, "mqtt", late=HOUR, soon=3, now=0)
+        assert sorted(plain.receive(3)) == [b"late", b"now", b"soon"]
+        assert sorted(member.receive(2)) == [b"now", b"soon"]
+        assert time.time() >= start + 3
+    start = send(server, "mqtt", later=4)
+    server.restart()
+    with Mqtt(server.address_of("mqtt")) as mqtt:
+        member = mqtt_member(mqtt, name)
+        while (body := member.message().payload) != b"later":
+            assert body != b"late"
+        assert time.time() >= start + 4
+
+
+def test_the_policy_turns_delays_off_for_mqtt(server: Server) -> None:
+    policy = "namespaces/public/default/delayedDelivery"
+    server.rest("POST", policy, {"active": False, "tickTime": 1000})
+    try:
+        with Mqtt(server.address_of("mqtt")) as mqtt:
+            member = mqtt_member(mqtt, unique("group"))
+            send(server, "mqtt", late=HOUR)
+            assert member.receive(1) == [b"late"]
+    finally:
+        server.rest("DELETE", policy)

@@ -36,6 +36,12 @@ impl Session {
         self.core.topics.context.policies.resolve(name).keeps_entries()
     }
 
+    /// Whether a topic's policies let messages wait for their delivery time.
+    #[must_use]
+    pub fn delays_delivery(&self, name: &TopicName) -> bool {
+        self.core.topics.context.policies.resolve(name).dispatch.delayed_delivery
+    }
+
     /// Whether a topic, its resource group or its tenant has a publish rate.
     #[must_use]
     pub fn has_publish_rate(&self, name: &TopicName) -> bool {

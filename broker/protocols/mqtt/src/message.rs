@@ -50,6 +50,8 @@ pub(crate) struct Message {
     pub(crate) after: Ends,
     /// Whether the broker itself has published it.
     pub(crate) is_system: bool,
+    /// The time before which no shared subscription delivers it, or 0. Only other protocols set it.
+    pub(crate) deliver_at_ms: u64,
 }
 
 impl Message {

@@ -71,6 +71,8 @@ struct Item {
     after: Bytes,
     #[prost(bool, tag = "15")]
     is_system: bool,
+    #[prost(uint64, tag = "16")]
+    deliver_at_ms: u64,
 }
 
 /// The fields of a stored [`Entry`] that can be read without an allocation.
@@ -115,6 +117,7 @@ impl Item {
             nth,
             after: message.after.0,
             is_system: message.is_system,
+            deliver_at_ms: message.deliver_at_ms,
         }
     }
 
@@ -137,6 +140,7 @@ impl Item {
             user_properties: self.user_properties.chunks(2).map(pair).collect::<Option<_>>()?,
             after: Ends(self.after),
             is_system: self.is_system,
+            deliver_at_ms: self.deliver_at_ms,
         })
     }
 }

@@ -7,6 +7,7 @@ mod tests;
 
 pub(crate) use entry::{EntryBuilder, Once, Summary, decode, decode_all, encode};
 
+use crate::message::Message;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_broker_rules::format::{EntryEncoder, EntryFormat, EntryInfo, Opaque, Record, Removal};
@@ -37,7 +38,7 @@ impl EntryFormat for MqttFormat {
     }
 
     fn encoder(&self, header: &Header) -> Box<dyn EntryEncoder> {
-        Box::new(Encoder { entry: EntryBuilder::empty(), time_ms: header.timestamp_ms })
+        Box::new(Encoder { entry: EntryBuilder::empty(), time_ms: header.timestamp_ms, deliver_at_ms: 0 })
     }
 
     /// Messages carry their own indexes, so removed ones need no placeholders.
@@ -61,13 +62,18 @@ impl EntryFormat for MqttFormat {
 struct Encoder {
     entry: EntryBuilder,
     time_ms: u64,
+    deliver_at_ms: u64,
 }
 
 impl EntryEncoder for Encoder {
     fn push(&mut self, record: &Record<'_>) {
         if let Some(message) = records::from_record(record, self.time_ms) {
-            self.entry.push(record.nth, message);
+            self.entry.push(record.nth, Message { deliver_at_ms: self.deliver_at_ms, ..message });
         }
+    }
+
+    fn set_delivery_time(&mut self, at_ms: u64) {
+        self.deliver_at_ms = at_ms;
     }
 
     fn finish(self: Box<Self>) -> Result<(Bytes, usize), Opaque> {

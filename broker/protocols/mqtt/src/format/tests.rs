@@ -37,6 +37,14 @@ fn an_entry_matches_its_golden_bytes() {
 }
 
 #[test]
+fn a_delivery_time_is_a_further_field() {
+    const DELAYED: &[u8] = b"\x01\x0a\x06\x0a\x01t\x80\x01\x09";
+    let message = Message { topic: "t".into(), deliver_at_ms: 9, ..Message::default() };
+    assert_eq!(EntryBuilder::of(&message).seal(None), DELAYED);
+    assert_eq!(decode(&DELAYED.into()), Some(message));
+}
+
+#[test]
 fn mutated_entries_never_panic() {
     let mut rng = Rng::seeded(1);
     (0..GOLDEN.len()).for_each(|length| fuzz(&GOLDEN[..length]));
@@ -61,7 +69,7 @@ fn a_record_keeps_the_fields_but_cannot_retain_or_claim_a_client_id() {
 
 #[test]
 fn a_foreign_batch_keeps_its_indexes_and_drops_what_mqtt_cannot_carry() {
-    let mut encoder = Box::new(Encoder { entry: EntryBuilder::empty(), time_ms: 5 });
+    let mut encoder = Box::new(Encoder { entry: EntryBuilder::empty(), time_ms: 5, deliver_at_ms: 0 });
     for (nth, key) in (0..).zip([None, Some(&b"a/#"[..]), Some(b"\xff"), Some(b"a/b")]) {
         encoder.push(&Record { nth, key, headers: &[("binary", Some(b"\0"))], ..Record::default() });
     }

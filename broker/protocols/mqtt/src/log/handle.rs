@@ -16,8 +16,8 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_auth::mqtt_filter::matches;
 use geminga_broker_catalog::Policies;
-use geminga_broker_gateway::Core;
 use geminga_broker_gateway::state_table::Shard;
+use geminga_broker_gateway::{Core, Session};
 use geminga_broker_rules::quota::Arrival;
 use geminga_common::names::TopicName;
 use parking_lot::RwLock;
@@ -216,7 +216,22 @@ impl Log {
     /// Waits until the partition has grown beyond `from`, and reads from there.
     pub(crate) async fn read(&self, partition: u32, from: u64) -> Result<Batch, LogError> {
         let Batch { messages, next } = self.reader(partition)?.read(from).await?;
-        Ok(Batch { messages: self.without_forgeries(messages), next })
+        Ok(self.batch(partition, messages, next))
+    }
+
+    /// Applies the namespace's settings and the topic's policies to the result of a read.
+    fn batch(&self, partition: u32, messages: Vec<Arc<Stored>>, next: u64) -> Batch {
+        let mut messages = self.without_forgeries(messages);
+        let mut delayed = messages.iter_mut().filter(|it| it.message.deliver_at_ms > 0).peekable();
+        if delayed.peek().is_some() && !self.delays_delivery(partition) {
+            delayed.for_each(|it| Arc::make_mut(it).message.deliver_at_ms = 0);
+        }
+        Batch { messages, next }
+    }
+
+    fn delays_delivery(&self, partition: u32) -> bool {
+        let name = &self.topic.name;
+        Session::internal(self.local.core(), name.namespace()).delays_delivery(&name.partition(partition))
     }
 
     /// Other protocols can write any key, but only the broker may publish statistics and events.
@@ -233,7 +248,7 @@ impl Log {
         let response = self.reader(partition)?.ask(Request::Fetch { indexes: indexes.to_vec() }).await?;
         let next = response.next;
         let messages = response.messages(|at| at < next && indexes.binary_search(&at).is_ok());
-        Ok(Batch { messages: self.without_forgeries(messages), next })
+        Ok(self.batch(partition, messages, next))
     }
 
     /// Where the queued messages of a partition start.

@@ -13,6 +13,8 @@ use geminga_common::names::NamespaceName;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Join {
@@ -95,8 +97,12 @@ impl<'a> Consumer<'a> {
 
     async fn send_messages(&self, sender: &Sender<WithBody<Notice>>) -> Option<Infallible> {
         loop {
-            let (messages, wanted) =
-                self.shard.with(|state| state.groups.named(self.name)?.take(&self.signal))?;
+            let now_ms = self.shard.deps.now_ms();
+            let (due_ms, (messages, wanted)) = self.shard.with(|state| {
+                let group = state.groups.named(self.name)?;
+                let due_ms = group.release_due(&self.signal, now_ms);
+                Some((due_ms, group.take(&self.signal)?))
+            })?;
             for (partition, stored) in messages {
                 let entry = crate::format::encode(&stored.message);
                 sender.send(WithBody(Notice::Message((partition, stored.index)), entry));
@@ -107,7 +113,11 @@ impl<'a> Consumer<'a> {
                     state.groups.named(self.name).map(|group| group.fill(&self.signal, fetched))
                 });
             }
-            self.signal.work.notified().await;
+            let work = self.signal.work.notified();
+            match due_ms.map(|at_ms| at_ms.saturating_sub(self.shard.deps.now_ms())) {
+                Some(wait_ms) => _ = timeout(Duration::from_millis(wait_ms), work).await,
+                None => work.await,
+            }
             tokio::task::consume_budget().await;
         }
     }

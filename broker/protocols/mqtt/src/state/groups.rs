@@ -4,6 +4,7 @@
 //! messages are spread over all partitions and may be parked. The group ends with its last member.
 
 use super::backlog::{Backlog, Fetched, Loaded, Position, Wanted};
+use super::delayed::Delayed;
 use super::rows::{self, Changes, GroupRow, Member, index_of};
 use super::session::Signal;
 use super::trie::Trie;
@@ -54,6 +55,7 @@ pub(crate) struct Group {
     /// The position, size and QoS of each message in `queue`.
     unacked: BTreeMap<u64, (Position, usize, u8)>,
     pub(super) backlog: Backlog,
+    delayed: Delayed,
     pub(super) is_dirty: bool,
     offline_ms: Option<u64>,
 }
@@ -78,7 +80,7 @@ impl Group {
     fn dispatch(&mut self) {
         self.is_dirty = true;
         while self.queue.consumers.has_demand()
-            && let Some(it) = self.backlog.pop()
+            && let Some(it) = self.delayed.pop_due(&mut self.backlog)
         {
             let index = queue_index(it.position());
             let bytes = it.stored.message.size();
@@ -92,9 +94,20 @@ impl Group {
         }
         // The row of the backlog stores the unacknowledged messages.
         self.queue.changes.clear();
-        if let Some((_, first)) = self.first_consumer().filter(|_| self.backlog.needs_fetch()) {
+        if (self.backlog.needs_fetch() || self.delayed.next_ms().is_some())
+            && let Some((_, first)) = self.first_consumer()
+        {
             first.signal.work.notify_one();
         }
+    }
+
+    /// Queues the delayed messages that are due. The first consumer gets the time at which it must call this again.
+    pub(crate) fn release_due(&mut self, signal: &Arc<Signal>, now_ms: u64) -> Option<u64> {
+        if self.delayed.release(&mut self.backlog, now_ms) {
+            self.dispatch();
+        }
+        let next_ms = self.delayed.next_ms()?;
+        Arc::ptr_eq(&self.first_consumer()?.1.signal, signal).then_some(next_ms)
     }
 
     /// The messages to send to a consumer, with their partitions. The first consumer also reads for the group.
@@ -157,6 +170,7 @@ impl Group {
         }
         if self.first_consumer().is_none() {
             self.backlog.disconnect();
+            self.delayed.release_all(&mut self.backlog);
         }
         self.dispatch();
     }
@@ -172,8 +186,9 @@ impl Group {
         self.members.iter().filter(|member| !connected.contains(member)).cloned().collect()
     }
 
+    /// The messages that have left the backlog, and may return to it.
     fn unacked(&self) -> impl Iterator<Item = Position> {
-        self.unacked.values().map(|(position, ..)| *position)
+        self.unacked.values().map(|(position, ..)| *position).chain(self.delayed.positions())
     }
 
     fn save(&self, changes: &mut Changes) {
@@ -304,6 +319,7 @@ impl Groups {
     pub(super) fn drop_below(&mut self, floor: Position, parked: &RoaringTreemap) {
         for group in self.by_key.values_mut() {
             group.is_dirty |= group.backlog.drop_below(floor, parked);
+            group.is_dirty |= group.delayed.drop_below(floor, parked);
         }
     }
 

@@ -9,11 +9,12 @@
 //! | `parked` | queued messages that were copied out of the log |
 //! | `offline` | the limits of queues without a connected client |
 //! | `inbound`, `outbound` | packet ids in use, in each direction |
-//! | `groups` | shared subscriptions |
+//! | `groups`, `delayed` | shared subscriptions; their messages that are not due yet |
 //! | `wills` | will messages |
 //! | `rows` | the stored format |
 
 mod backlog;
+mod delayed;
 mod groups;
 mod inbound;
 pub(crate) mod offline;

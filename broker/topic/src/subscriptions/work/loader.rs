@@ -15,7 +15,6 @@ use futures::FutureExt as _;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_queue::{Record, State};
 use geminga_broker_rules::TopicError;
-use geminga_broker_rules::format::NATIVE;
 use geminga_broker_rules::stored_message::Place;
 use geminga_broker_storage::cursor::Log as _;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
@@ -140,16 +139,10 @@ impl Loader {
     }
 
     fn decode(&mut self, turn: &Turn<'_>, source: &Source, entries: Vec<ReadEntry>) {
-        // A dispatcher holds delayed entries back itself. Only native entries can have a delivery time.
+        // A dispatcher holds delayed entries back itself.
         let applies_delays = source.consumer.is_none() && turn.topic.policies.dispatch.delayed_delivery;
-        let delay = |read: &ReadEntry| {
-            Some((read.position, turn.topic.context.formats.inspect(read, false)?.deliver_at_ms?))
-        };
-        let delays = entries
-            .iter()
-            .filter(|read| applies_delays && read.entry.header.kind == NATIVE)
-            .filter_map(delay)
-            .collect();
+        let delay = |read: &ReadEntry| Some((read.position, turn.topic.context.formats.delivery_time(read)?));
+        let delays = entries.iter().take_while(|_| applies_delays).filter_map(delay).collect();
         let mut decoding = self.decoder.clone().decode(entries, delays).boxed();
         self.progress = (&mut decoding).now_or_never().map(Progress::Decoded);
         if self.progress.is_none() {
