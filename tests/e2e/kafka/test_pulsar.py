@@ -88,7 +88,11 @@ def test_each_protocol_reads_offloaded_ledgers(server: Server, kafka: Kafka) -> 
     def reads_from_the_bucket() -> bool:
         server.rest("PUT", f"{path}/unload")
         assert_both_read(server, kafka, topic, records)
-        return sum(metric(server.http, "brk_ledgeroffloader_read_bytes_total")) > 0
+        if sum(metric(server.http, "brk_ledgeroffloader_read_bytes_total")) > 0:
+            return True
+        # The counter restarts with each load, but an earlier load may have filled the cache of objects.
+        server.restart()
+        return False
 
     wait_until(reads_from_the_bucket, "reads use the bucket")
 
