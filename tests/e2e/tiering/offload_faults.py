@@ -17,6 +17,8 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from .offload import SIZE, ledgers, publish, read_all
 from e2e.pulsar.probe_context import Context
@@ -134,6 +136,16 @@ def gone(server):
     return server.process.poll() is not None
 
 
+@contextmanager
+def may_be_killed(drill: Drill, is_planned: bool = True) -> Iterator[None]:
+    """A request starts work in the background, so the proxy's kill can come before the answer."""
+    try:
+        yield
+    except ConnectionError:
+        if not (is_planned and drill.proxy.hit):
+            raise
+
+
 def filled(context, size):
     """A topic with a subscription that keeps everything, and one closed ledger at least."""
     topic, count = context.topic(), (size * 5 // 2 << 20) // SIZE
@@ -148,7 +160,8 @@ def kill_in_offload(drill, size, step, when):
     context = drill.start(size)
     topic, count = filled(context, size)
     drill.proxy.set(lambda kind, number: when if (kind, number) == step else None)
-    asked(context, topic)
+    with may_be_killed(drill):
+        asked(context, topic)
     wait_until(lambda: gone(server), f"a kill {when[1:]} {step}", 60)
     drill.down(size)
     drill.counts["kills"] += 1
@@ -167,12 +180,13 @@ def hurt_removal(drill, size, topic, trim, step, when):
     server = drill.servers[size]
     context = drill.start(size)
     drill.proxy.set(lambda kind, number: when if (kind, number) == step else None)
-    if trim:
-        path = context.path(topic) + "/subscription/keeps/skip_all"
-        check(context.status("POST", path) in (200, 204), "everything is acknowledged")
-    else:
-        check(context.status("DELETE", context.path(topic) + "?force=true") == 204, "topic deleted")
     kills = when in (BEFORE, AFTER)
+    with may_be_killed(drill, kills):
+        if trim:
+            path = context.path(topic) + "/subscription/keeps/skip_all"
+            check(context.status("POST", path) in (200, 204), "everything is acknowledged")
+        else:
+            check(context.status("DELETE", context.path(topic) + "?force=true") == 204, "topic deleted")
     wait_until(lambda: gone(server) if kills else drill.proxy.hit, f"{when} at {step} of a removal", 60)
     drill.down(size)
     drill.counts["kills" if kills else "failures"] += 1
