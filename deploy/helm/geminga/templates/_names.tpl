@@ -119,3 +119,26 @@ host="$1-$2-$3-$4.{{ $.Values.broker.podDomain | default (printf "%s.pod.%s" $.R
 host=$POD_IP
 {{- end }}
 {{- end }}
+
+{{/* Shell commands that set `host`, and export the listeners that a broker advertises. */}}
+{{- define "geminga.brokerAddresses" -}}
+{{- include "geminga.podHost" (list . (or .Values.tls.secretName .Values.clusterTls.secretName)) }}
+{{- if or .Values.broker.relay .Values.external.enabled }}
+{{- $listeners := list }}
+{{- $schemes := dict "pulsar" "pulsar" "pulsar-tls" "pulsar+ssl" "http" "http" "https" "https" }}
+{{- range $name, $port := include "geminga.clientPorts" . | fromYaml }}
+{{- $listeners = append $listeners (printf "internal:%s://$host:%v" (get $schemes $name) $port) }}
+{{- end }}
+# Clients that ask for this listener are not relayed.
+export GEMINGA_BROKER_ADVERTISED_LISTENERS="{{ join "," $listeners }}"
+{{- end }}
+{{- if .Values.kafka.enabled }}
+{{- $kafka := .Values.kafka.listeners | default list }}
+{{- with .Values.kafka.externalAddress }}
+{{- $kafka = append $kafka (printf "external:%s://%s?bind=9094&relay" (empty $.Values.tls.secretName | ternary "kafka" "kafka+ssl") .) }}
+{{- end }}
+{{- with $kafka }}
+export GEMINGA_BROKER_KAFKA_LISTENERS="{{ join "," . }}"
+{{- end }}
+{{- end }}
+{{- end }}

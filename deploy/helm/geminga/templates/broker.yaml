@@ -45,25 +45,7 @@ spec:
             - /usr/bin/sh
             - -c
             - |
-              {{- include "geminga.podHost" (list . (or .Values.tls.secretName .Values.clusterTls.secretName)) | nindent 14 }}
-              {{- if or $values.relay .Values.external.enabled }}
-              {{- $listeners := list }}
-              {{- $schemes := dict "pulsar" "pulsar" "pulsar-tls" "pulsar+ssl" "http" "http" "https" "https" }}
-              {{- range $name, $port := include "geminga.clientPorts" . | fromYaml }}
-              {{- $listeners = append $listeners (printf "internal:%s://$host:%v" (get $schemes $name) $port) }}
-              {{- end }}
-              # Clients that ask for this listener are not relayed.
-              export GEMINGA_BROKER_ADVERTISED_LISTENERS="{{ join "," $listeners }}"
-              {{- end }}
-              {{- if .Values.kafka.enabled }}
-              {{- $kafka := .Values.kafka.listeners | default list }}
-              {{- with .Values.kafka.externalAddress }}
-              {{- $kafka = append $kafka (printf "external:%s://%s?bind=9094&relay" (empty $.Values.tls.secretName | ternary "kafka" "kafka+ssl") .) }}
-              {{- end }}
-              {{- with $kafka }}
-              export GEMINGA_BROKER_KAFKA_LISTENERS="{{ join "," . }}"
-              {{- end }}
-              {{- end }}
+              {{- include "geminga.brokerAddresses" . | nindent 14 }}
               exec /usr/bin/geminga broker --config=/etc/geminga/broker.toml "--advertised-host=$host"
           env:
             # Large non-durable AMQP queues use temporary files.

@@ -42,6 +42,9 @@ spec:
           echo "This release cannot check its settings."
           {{- else }}
           /usr/bin/geminga help check-config >/dev/null 2>&1 || { echo "For a release before 0.4, image.tag must begin with its version."; exit 1; }
+          {{- if eq $role "broker" }}
+          {{- include "geminga.brokerAddresses" $ | nindent 10 }}
+          {{- end }}
           exec /usr/bin/geminga check-config /etc/geminga/{{ $role }}.toml
           {{- end }}
       env:

@@ -81,7 +81,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// An update whose first pod is not available yet, so it may be broken.
+/// An update with a pod that is not available yet. It may be broken, or fit only some of the nodes.
 pub(super) struct Trial<'a> {
     updated: &'a Pod,
     /// Kubernetes creates missing pods from this revision.
@@ -90,12 +90,12 @@ pub(super) struct Trial<'a> {
 
 pub(super) fn trial(pods: &[Pod]) -> Option<Trial<'_>> {
     let present = || pods.iter().filter(|pod| pod.state != State::Absent);
-    let updated = present().filter(|pod| !pod.is_outdated).max_by_key(|pod| pod.state)?;
+    let unproven = || present().filter(|pod| !pod.is_outdated && pod.state != State::Available);
+    let updated = unproven().max_by_key(|pod| pod.state)?;
     let outdated = present().filter(|pod| pod.is_outdated).max_by_key(|pod| pod.state)?;
     // If only updated pods run, the update is a repair. An etcd member cannot become ready until others follow.
-    let is_repair = outdated.state == State::Stopped && updated.state > State::Stopped;
-    (updated.state != State::Available && !is_repair)
-        .then_some(Trial { updated, working_revision: &outdated.revision })
+    let is_repair = outdated.state == State::Stopped && unproven().all(|pod| pod.state > State::Stopped);
+    (!is_repair).then_some(Trial { updated, working_revision: &outdated.revision })
 }
 
 /// The outdated pod in the worst state goes first, and among equals the one with the highest number.
@@ -141,6 +141,9 @@ mod tests {
             ([old(Stopped), old(Running), new(Running)], "waiting until 2 is ready"),
             ([old(Stopped), old(Stopped), new(Stopped)], "waiting until 2 is ready"),
             ([old(Stopped), old(Available), new(Available)], "replacing 0"),
+            ([old(Stopped), new(Stopped), new(Available)], "waiting until 1 is ready"),
+            ([old(Stopped), new(Running), new(Running)], "replacing 0"),
+            ([old(Available), new(Available), new(Available)], "replacing 0"),
             ([new(Stopped), old(Available), new(Stopped)], "replacing 0"),
             ([new(Stopped), old(Stopped), new(Stopped)], "waiting until 2 is ready"),
             ([new(Ready); 3], "all pods"),
