@@ -17,6 +17,10 @@ WRONG = [
     ("bookie", 'metadata.url = "zk:2181"', "GM-6004"),
     ("bookie", 'log = "=="', "GM-6004"),
     ("broker", 'quorum = "2/3/2"', "GM-6004"),
+    ("bookie", 'metadata.url = "etcd:127.0.0.1:2379"', "GM-6004"),
+    ("broker", 'metadata.url = "etcd:https://127.0.0.1:2379"', "GM-6004"),
+    ("broker", 'service.storage_class = "object"', "GM-6012"),
+    ("standalone", 'broker.storage_class = "object"', "GM-6012"),
     ("broker", "threads = 1000", "GM-6004"),
     ("broker", 'metadata.ca_file = "missing.pem"', "GM-6005"),
     ("standalone", 'bind = "0.0.0.0"\nadvertised_host = "localhost"', "GM-6007"),
@@ -48,6 +52,14 @@ def test_a_check_creates_nothing(geminga, tmp_path):
     (tmp_path / "file.toml").write_text("[standalone]\nsecure = true\n[bookie]")
     assert geminga("check-config", "file.toml").returncode == 0
     assert os.listdir(tmp_path) == ["file.toml"]
+
+
+@pytest.mark.parametrize("role", ["broker", "bookie"])
+def test_the_check_reads_the_files_of_mutual_tls(geminga, tmp_path, role):
+    keys = "".join(f'tls.cluster_{name}_file = "missing.pem"\n' for name in ("ca", "cert", "key"))
+    (tmp_path / "file.toml").write_text(f"[{role}]\n{keys}")
+    checked = geminga("check-config", "file.toml")
+    assert checked.returncode == 1 and "missing.pem" in checked.stderr
 
 
 def test_an_empty_file_is_refused(geminga):

@@ -12,6 +12,7 @@ use crate::memory::MemoryLimit;
 use crate::{compaction, config, failure, level_check, metadata, process, telemetry};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::GrpcBookies;
+use geminga_bookie_client::grpc::link::MutualTls;
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps, StorageClass};
 use geminga_bookie_client::placement::zones::ZonePlacement;
 use geminga_bookie_client::registry::{Registry, rollback_detection};
@@ -52,6 +53,7 @@ pub(crate) fn check(file: &Path) -> anyhow::Result<()> {
     telemetry::check(&telemetry_settings(&config))?;
     prepare(&mut config, &args)?;
     config.metadata.validate()?;
+    MutualTls::load(&config.tls).map_err(|error| failure::coded(error.code(), error))?;
     process::runtime(config.threads).map(drop)
 }
 
@@ -77,7 +79,8 @@ fn prepare(config: &mut Config, args: &BrokerArgs) -> anyhow::Result<()> {
     }
     config.client_ports().validate()?;
     config::check_auth_table(&config.client_ports(), "standalone", args.config.as_deref())?;
-    config.validate()
+    config.validate()?;
+    process::require_object_store(config.service.default_class(), &config.offload.url)
 }
 
 fn load(args: &BrokerArgs) -> anyhow::Result<Config> {

@@ -43,7 +43,7 @@ pub(crate) enum Command {
     Config(ConfigCommand),
     /// Check a configuration file as a server would at its start, together with the environment variables.
     ///
-    /// It writes nothing and connects to nothing. It does not test ports, disks or the key files for clients.
+    /// It writes nothing and connects to nothing. It does not test ports, disks, `secrets_key_file` or the key files for clients.
     CheckConfig {
         /// The configuration file.
         file: PathBuf,

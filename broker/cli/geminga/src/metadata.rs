@@ -105,6 +105,7 @@ impl Settings {
             };
             config.tls = Some(Tls { ca: read("the CA certificate", &self.ca_file)?, identity });
         }
+        config.check().context("GM-6004: invalid [metadata] settings")?;
         Ok(config)
     }
 }

@@ -3,6 +3,7 @@
 use crate::log_format::{self, EscapedFields, LogFormat};
 use crate::{failure, moved_log_targets, systemd};
 use anyhow::Context as _;
+use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker::{AUDIT_TARGET, Broker};
 use geminga_common::connections::ConnectionLimits;
 use geminga_common::error::Code;
@@ -292,10 +293,19 @@ impl StopSignals {
     }
 }
 
+/// Refuses the default storage class `object` without an object store.
+pub(crate) fn require_object_store(class: StorageClass, offload_url: &str) -> anyhow::Result<()> {
+    if class == StorageClass::Object && offload_url.is_empty() {
+        let text = "the storage class `object` needs an object store, but offload.url is not set";
+        return Err(failure::coded(Code::OBJECT_STORE_NOT_CONFIGURED, text));
+    }
+    Ok(())
+}
+
 /// Refuses to start with the default storage class `object` unless the object store supports it. A store that is only
 /// unavailable is checked again before its first use.
 pub(crate) async fn check_default_class(broker: &Broker) -> anyhow::Result<()> {
-    if broker.core().config().default_class() != geminga_bookie_client::ledgers::StorageClass::Object {
+    if broker.core().config().default_class() != StorageClass::Object {
         return Ok(());
     }
     match broker.core().check_object_class().await {

@@ -101,6 +101,7 @@ fn prepare(
     config.offload.validate().map_err(|error| {
         failure::coded(Code::CONFIG_INVALID, format_args!("[standalone.offload] {error}"))
     })?;
+    process::require_object_store(config.broker.default_class(), &config.offload.url)?;
     Ok(generated)
 }
 

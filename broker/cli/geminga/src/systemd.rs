@@ -8,11 +8,12 @@ use std::process::ExitCode;
 const PERMANENT_STATUS: u8 = 78;
 
 /// These last until an operator changes the configuration or the binary.
-const PERMANENT: [Code; 7] = [
+const PERMANENT: [Code; 8] = [
     Code::CONFIG_UNKNOWN_KEY,
     Code::CONFIG_INVALID,
     Code::CONFIG_UNREADABLE,
     Code::INSECURE_BIND,
+    Code::OBJECT_STORE_NOT_CONFIGURED,
     Code::FORMAT_TOO_NEW,
     Code::CLUSTER_LEVEL_UNSUPPORTED,
     Code::CLUSTER_LEVEL_TOO_LOW,

@@ -65,7 +65,11 @@ impl Config {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), ConnectError> {
+    /// Checks the URLs, without connecting.
+    ///
+    /// # Errors
+    /// A URL is missing, is malformed, or does not match the TLS settings.
+    pub fn check(&self) -> Result<(), ConnectError> {
         let refuse = |why: String| Err(ConnectError::Config(why));
         if self.endpoints.is_empty() {
             return refuse("no etcd URL is given; set metadata.url".to_owned());
