@@ -16,17 +16,21 @@ pub(super) struct Delayed {
     waiting: BTreeSet<(u64, Position)>,
     /// The time of the last [`Self::release`]. A message that has become due since then waits for the next one.
     now_ms: u64,
+    /// The time of the message at which the group has stopped, because too many wait.
+    blocked_until_ms: Option<u64>,
 }
 
 impl Delayed {
     /// Takes the backlog's next message that is due, and holds back those before it.
     pub(super) fn pop_due(&mut self, backlog: &mut Backlog) -> Option<Loaded> {
+        self.blocked_until_ms = None;
         loop {
             let at_ms = backlog.front()?.stored.message.deliver_at_ms;
             if at_ms <= self.now_ms {
                 return backlog.pop();
             }
             if self.waiting.len() >= DELAYED_MAX {
+                self.blocked_until_ms = Some(at_ms);
                 return None;
             }
             let rounded_ms = at_ms.checked_next_multiple_of(RESOLUTION_MS).unwrap_or(at_ms);
@@ -34,11 +38,12 @@ impl Delayed {
         }
     }
 
-    /// Returns the messages that are due to the backlog, and whether there were any.
+    /// Returns the messages that are due to the backlog, and whether the group can deliver more.
     pub(super) fn release(&mut self, backlog: &mut Backlog, now_ms: u64) -> bool {
         self.now_ms = now_ms;
+        let is_unblocked = self.blocked_until_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
         if self.next_ms().is_none_or(|at_ms| at_ms > now_ms) {
-            return false;
+            return is_unblocked;
         }
         // The loaded messages go first. Near the limit, one of them could stop the group before the due ones.
         if self.waiting.len() > DELAYED_MAX / 2 {
@@ -55,7 +60,7 @@ impl Delayed {
 
     /// When [`Self::release`] next has work.
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.waiting.first().map(|(at_ms, _)| *at_ms)
+        self.waiting.first().map(|(at_ms, _)| *at_ms).into_iter().chain(self.blocked_until_ms).min()
     }
 
     pub(super) fn positions(&self) -> impl Iterator<Item = Position> {

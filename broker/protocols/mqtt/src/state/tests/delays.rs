@@ -77,3 +77,13 @@ fn a_group_at_its_limit_still_delivers_what_becomes_due() {
     let (indexes, due_ms) = receive(&mut world, &signal, 9000);
     assert_eq!((indexes, due_ms), (Vec::from_iter(1..DELAYED_MAX as u64 + 3), None));
 }
+
+#[test]
+fn a_group_at_its_limit_continues_when_the_message_that_stopped_it_is_due() {
+    let mut world = World::new();
+    let signal = join(&mut world);
+    publish(&mut world, std::iter::repeat_n(9000, DELAYED_MAX).chain([2000, 0]));
+    assert_eq!(receive(&mut world, &signal, 1000), (vec![], Some(2000)));
+    let blocker = DELAYED_MAX as u64;
+    assert_eq!(receive(&mut world, &signal, 2000), (vec![blocker, blocker + 1], Some(9000)));
+}
