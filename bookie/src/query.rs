@@ -9,7 +9,7 @@ use crate::store::Store;
 use geminga_bookie_client::ownership::is_recovery;
 use geminga_bookie_client::rpc::{
     AbsenceProof, Add, AddError, ControlError, IdRange, LastEntry, LedgerEnd, LedgerStat, ListedLedger,
-    Presence, Read, ReadAnswer, ReadClass, Tail, UnknownReason,
+    Presence, Read, ReadAnswer, ReadClass, Skipped, Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId};
 use std::collections::BTreeMap;
@@ -201,6 +201,7 @@ impl Store {
             last: id,
             bytes_max: 1,
             class: ReadClass::Tail,
+            skipped: Skipped::NONE,
         }) {
             ReadAnswer::Found(entries) => entries.first().map(LastEntry::from),
             _ => None,
@@ -221,8 +222,14 @@ impl Store {
         for run in tail.present.clone() {
             let mut id = run.first.max(start);
             while id <= run.last && left > 0 {
-                let read =
-                    Read { ledger, first: id, last: run.last, bytes_max: left, class: ReadClass::Tail };
+                let read = Read {
+                    ledger,
+                    first: id,
+                    last: run.last,
+                    bytes_max: left,
+                    class: ReadClass::Tail,
+                    skipped: Skipped::NONE,
+                };
                 match self.read(read) {
                     ReadAnswer::Found(entries) => {
                         id = entries.last().map_or(run.last, |e| e.id).next();

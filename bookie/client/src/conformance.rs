@@ -6,7 +6,7 @@ use crate::entry::{Entry, Header, Kind};
 use crate::record::{LedgerAttributes, LedgerKind};
 use crate::rpc::{
     Add, AddError, BookieRef, BookieRpc, ControlError, FENCES_MAX, IdRange, LastEntry, LedgerEnd, Read,
-    ReadAnswer, ReadClass, Tail, UnknownReason,
+    ReadAnswer, ReadClass, Skipped, Tail, UnknownReason,
 };
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -64,7 +64,19 @@ impl Case {
     async fn read_from(&self, to: &BookieRef, first: u64, last: u64, bytes_max: usize) -> ReadAnswer {
         let first = id(first);
         let last = id(last);
-        self.rpc.read(to, Read { ledger: self.ledger, first, last, bytes_max, class: ReadClass::Tail }).await
+        self.rpc
+            .read(
+                to,
+                Read {
+                    ledger: self.ledger,
+                    first,
+                    last,
+                    bytes_max,
+                    class: ReadClass::Tail,
+                    skipped: Skipped::NONE,
+                },
+            )
+            .await
     }
 
     async fn read(&self, first: u64, last: u64) -> ReadAnswer {

@@ -18,7 +18,7 @@ use crate::ownership::Ownership;
 use crate::quorum::QuorumSpec;
 use crate::record::{ClosedLedger, Fragment, LedgerAttributes};
 use crate::registry::suspects::Suspect;
-use crate::rpc::{IdRange, LastEntry, ReadClass};
+use crate::rpc::{IdRange, LastEntry, ReadClass, Skipped};
 use futures::future::BoxFuture;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Term, WalId};
@@ -450,6 +450,17 @@ pub trait Ledgers: Send + Sync + 'static {
         bytes_max: usize,
         class: ReadClass,
     ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>>;
+    /// Like [`Ledgers::read`], but the result may lack the entries in `skipped`.
+    fn read_skipping(
+        &self,
+        view: &LedgerView,
+        ids: IdRange,
+        _skipped: Skipped,
+        bytes_max: usize,
+        class: ReadClass,
+    ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>> {
+        self.read(view, ids.first, ids.last, bytes_max, class)
+    }
     /// Returns whether an operator has accepted a loss that may affect this ledger, so that it may be
     /// incomplete.
     fn has_accepted_loss(&self, _view: &LedgerView) -> bool {

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`entry`] | an entry, its fixed header and its checksum |
 //! | [`rpc`] | [`rpc::BookieRpc`], the interface to bookies, and its messages |
+//! | `skipped` | the entries within a read that its caller does not need |
 //! | [`record`] | the ledger record in metadata: state, term, fragments, repair ranges |
 //! | [`ownership`] | the terms and guards that follow from the ownership of a bundle |
 //! | [`placement`] | choice of bookies for an ensemble |
@@ -43,6 +44,7 @@ pub mod registry;
 pub mod repair;
 pub mod rollback;
 pub mod rpc;
+mod skipped;
 #[cfg(test)]
 mod test_values;
 pub mod watermark;

@@ -10,6 +10,7 @@ use crate::entry::{Entry, Header};
 use crate::grpc::health::Health;
 use crate::quorum::QuorumSpec;
 use crate::record::{LedgerAttributes, LedgerKind};
+pub use crate::skipped::Skipped;
 use futures::future::BoxFuture;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term, TopicId};
 use std::fmt;
@@ -122,6 +123,8 @@ pub struct Read {
     pub bytes_max: usize,
     /// Priority class.
     pub class: ReadClass,
+    /// The entries that the answer may leave out.
+    pub skipped: Skipped,
 }
 
 /// A token that shows that a bookie looked an entry up in an uncorrupted index and did not find it.
@@ -156,7 +159,7 @@ pub enum UnknownReason {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum ReadAnswer {
     /// Consecutive entries that start at the first requested id. Never empty, but may be fewer than
-    /// requested.
+    /// requested. Only [`Read::skipped`] allows gaps.
     Found(Vec<Entry>),
     /// An intact index shows that this bookie does not have the first requested entry.
     NotFound(AbsenceProof),

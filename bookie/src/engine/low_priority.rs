@@ -160,6 +160,13 @@ fn serve(core: &Core, queue: &mut Receiver<(ReadClass, BackgroundJob)>, sender: 
     }
 }
 
+/// Includes an estimate for the skipped entries between these.
+fn bytes_read(entries: &[Entry]) -> u64 {
+    let Some((first, last)) = entries.first().zip(entries.last()) else { return 0 };
+    let bytes: u64 = entries.iter().map(|entry| entry.size() as u64).sum();
+    bytes.saturating_mul(last.id.0.saturating_sub(first.id.0) + 1) / entries.len() as u64
+}
+
 fn throttle_delay(pacer: &mut ReadThrottle, clock: &dyn Clock, latency: &Latency) -> Option<Duration> {
     pacer.wait(clock.mono(), latency).map(|wait| wait.min(SLEEP))
 }
@@ -174,8 +181,8 @@ impl Core {
     ) -> Option<Option<Vec<Entry>>> {
         let (sender, told) = oneshot::channel();
         let job: BackgroundJob = Box::new(move |_, cache| {
-            let found = segments.read_lock_free(read.ledger, read.first..=read.last, read.bytes_max, cache);
-            let bytes = found.iter().flatten().map(|entry| entry.size() as u64).sum();
+            let found = segments.read_lock_free(&read, cache);
+            let bytes = bytes_read(found.as_deref().unwrap_or_default());
             // The segment set may hold the last reference to a file, so drop it on the completion thread.
             let told: Completion = Box::new(move |_| {
                 drop(segments);

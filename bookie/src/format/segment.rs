@@ -211,6 +211,13 @@ pub(crate) fn open_listed(bytes: &Bytes, segment: u64, block: &Block) -> Option<
     Some(Entries { bytes: bytes.clone(), left: count, layout: Layout::Bulk })
 }
 
+/// Opens a block of either layout without verifying it, so the caller must verify each entry that it uses. The entries
+/// end with one that does not parse.
+pub(crate) fn open_unverified(bytes: &Bytes) -> Entries {
+    let layout = if bytes.first() == Some(&ADD) { Layout::Bulk } else { Layout::Sorted };
+    Entries { bytes: bytes.slice(layout.prefixes().0.min(bytes.len())..), left: u32::MAX, layout }
+}
+
 impl Entries {
     /// Skips the entries before `first` without decoding them. A block can hold those of a thousand ledgers.
     pub(crate) fn skip_to(&mut self, first: (LedgerId, EntryId)) {

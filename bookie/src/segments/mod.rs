@@ -11,6 +11,7 @@ mod handle_cache;
 mod rebuild;
 mod salvage;
 mod set;
+mod sparse;
 mod write;
 
 use crate::format::segment::{self as format, Block, Footer, Run, TRAILER};

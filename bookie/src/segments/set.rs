@@ -1,9 +1,9 @@
 //! The segments of a store, as readers see them. The newest segment that holds an entry serves it.
 
-use super::{BlockCache, Corrupt, ReadFailure, Segment, Transient};
+use super::{BlockCache, Corrupt, ReadFailure, Segment, Transient, sparse};
 use crate::shard::cache::{join, range, without};
 use geminga_bookie_client::entry::Entry;
-use geminga_bookie_client::rpc::IdRange;
+use geminga_bookie_client::rpc::{IdRange, Read, Skipped};
 use geminga_common::ids::{EntryId, LedgerId};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -59,15 +59,10 @@ impl SegmentSet {
         }
     }
 
-    /// Like [`Self::read`], but takes no lock except that of `cache`. `None` does not mean absent: retry with
+    /// Like [`Self::read`], but leaves out skipped entries, and takes no lock except that of `cache`. `None` does not mean absent: retry with
     /// [`Self::read`].
-    pub(crate) fn read_lock_free(
-        &self,
-        ledger: LedgerId,
-        ids: RangeInclusive<EntryId>,
-        bytes_max: usize,
-        cache: &BlockCache,
-    ) -> Option<Vec<Entry>> {
+    pub(crate) fn read_lock_free(&self, read: &Read, cache: &BlockCache) -> Option<Vec<Entry>> {
+        let Read { ledger, first, bytes_max, .. } = *read;
         for segment in self.all.iter().rev().filter(|s| s.may_have(ledger)) {
             let Some(footer) = segment.footer.get() else {
                 if segment.footer_is_bad() {
@@ -76,12 +71,15 @@ impl SegmentSet {
                 }
                 return None;
             };
-            if let Some(run) = footer.run_of(ledger, *ids.start()) {
+            if let Some(run) = footer.run_of(ledger, first) {
                 if segment.is_marked() {
                     return None;
                 }
-                let ids = *ids.start()..=run.last().min(*ids.end());
-                return segment.read(&footer.blocks, ledger, ids, bytes_max, true, cache).ok();
+                let last = run.last().min(read.last);
+                if read.skipped != Skipped::NONE {
+                    return sparse::read(segment, &footer.blocks, &Read { last, ..*read }, cache);
+                }
+                return segment.read(&footer.blocks, ledger, first..=last, bytes_max, true, cache).ok();
             }
         }
         None

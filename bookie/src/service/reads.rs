@@ -10,7 +10,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use geminga_bookie_client::grpc::batch_encoding::pack_entries;
 use geminga_bookie_client::grpc::convert::{class_in, doubt_out};
-use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, UnknownReason};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, Skipped, UnknownReason};
 use geminga_common::budget::{Budget, Permit};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Incarnation, LedgerId};
@@ -113,7 +113,10 @@ async fn one<S: Backend>(shared: &Shared<S>, class: ReadClass, budget: &Budget, 
     let first = EntryId(read.first);
     let last = EntryId(read.last);
     let answer = if Incarnation(read.incarnation) == shared.me.incarnation {
-        shared.bookie.read(Read { ledger, first, last, bytes_max, class }).await
+        shared
+            .bookie
+            .read(Read { ledger, first, last, bytes_max, class, skipped: Skipped::decode(&read.skipped) })
+            .await
     } else {
         ReadAnswer::Unknown(UnknownReason::WrongIncarnation)
     };

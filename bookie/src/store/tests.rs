@@ -3,7 +3,7 @@
 
 use crate::single_threaded::Steps;
 use crate::test_values;
-use geminga_bookie_client::rpc::{Add, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Add, Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
 use geminga_common::ids::{EntryId, LedgerId, Term};
@@ -26,7 +26,7 @@ fn lost(steps: &Steps, ids: std::ops::Range<u64>) -> Option<u64> {
     ids.into_iter().find(|id| {
         let ledger = LedgerId(4);
         let first = EntryId(*id);
-        let answer = steps.read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail });
+        let answer = steps.read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail, skipped: Skipped::NONE });
         !matches!(answer, ReadAnswer::Found(found) if found[..] == [test_values::entry(4, *id, vec![*id as u8; 4000])])
     })
 }

@@ -4,7 +4,7 @@ use crate::nodes::{change, config, metadata, parts, record};
 use crate::support::{CLUSTER, entry, id};
 use geminga_bookie::node::{Node, NodeDeps, NodeError, run};
 use geminga_bookie_client::registry::record::{LiveRecord, NodeState};
-use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, UnknownReason};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, Skipped, UnknownReason};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::keys::Keys;
@@ -40,7 +40,16 @@ async fn twins(metadata: &Arc<MemoryStore>) -> [tempfile::TempDir; 2] {
 async fn asked_for_nothing(node: &Node) -> ReadAnswer {
     let ledger = LedgerId(9);
     let first = EntryId(0);
-    node.bookie().read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail }).await
+    node.bookie()
+        .read(Read {
+            ledger,
+            first,
+            last: first,
+            bytes_max: 1,
+            class: ReadClass::Tail,
+            skipped: Skipped::NONE,
+        })
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

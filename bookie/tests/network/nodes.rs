@@ -7,7 +7,7 @@ use geminga_bookie::{Bookie, DiskSpace, InProcess};
 use geminga_bookie_client::ledgers::raise_ids;
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_bookie_client::registry::{Registry, View};
-use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, UnknownReason};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, Skipped, UnknownReason};
 use geminga_common::clock::SystemClock;
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::disk::{Disk as _, RealDisk};
@@ -134,7 +134,8 @@ async fn rolled_back_volume_never_answers_not_found() {
     change(&metadata, "b1", |record| record.boot = 9).await;
     let ledger = LedgerId(1);
     let first = EntryId(0);
-    let read = Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail };
+    let read =
+        Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail, skipped: Skipped::NONE };
     for boot in [9, 9] {
         let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
         assert_eq!(node.state(), NodeState::DataLoss);
@@ -208,7 +209,8 @@ async fn released_store_restarts_under_a_new_incarnation() {
         assert!(incarnation != old && state == NodeState::ReadWrite);
         let ledger = LedgerId(7);
         let first = EntryId(0);
-        let read = Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail };
+        let read =
+            Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail, skipped: Skipped::NONE };
         assert_eq!(
             bookie.read(read).await,
             ReadAnswer::Found(vec![kept]),
@@ -247,7 +249,8 @@ async fn missing_segment_is_reported_at_start_until_its_file_returns() {
     RealDisk.rename(&segments.join(&name), &aside).unwrap();
     let ledger = LedgerId(7);
     let first = EntryId(0);
-    let read = Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail };
+    let read =
+        Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail, skipped: Skipped::NONE };
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     assert_eq!(node.state(), NodeState::ReadWrite, "the others of its ledgers are sound");
     assert_eq!(record(&metadata, "b1").await.damage, 1, "repair is told before anybody reads");

@@ -4,7 +4,7 @@
 use crate::support::{Mode, Proxy, Server, client, client_with, entry, send};
 use geminga_bookie_client::conformance;
 use geminga_bookie_client::rpc::{
-    AddError, BookieRpc, ControlError, Read, ReadAnswer, ReadClass, UnknownReason,
+    AddError, BookieRpc, ControlError, Read, ReadAnswer, ReadClass, Skipped, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::retry::Backoff;
@@ -16,7 +16,7 @@ fn read_of(ledger: u64, first: u64, last: u64) -> Read {
     let ledger = LedgerId(ledger);
     let first = EntryId(first);
     let last = EntryId(last);
-    Read { ledger, first, last, bytes_max: 1 << 20, class: ReadClass::CatchUp }
+    Read { ledger, first, last, bytes_max: 1 << 20, class: ReadClass::CatchUp, skipped: Skipped::NONE }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@
 use crate::blocking_disk::{Gate, niceness};
 use crate::{PATIENCE, add, config, entry, until};
 use geminga_bookie::Bookie;
-use geminga_bookie_client::rpc::{IdRange, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{IdRange, Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::clock::SystemClock;
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::tasks::TaskGroup;
@@ -13,7 +13,9 @@ use std::time::Duration;
 async fn read(bookie: &Bookie, ledger: u64, id: u64, class: ReadClass) -> ReadAnswer {
     let first = EntryId(id);
     let last = EntryId(id);
-    bookie.read(Read { ledger: LedgerId(ledger), first, last, bytes_max: 1, class }).await
+    bookie
+        .read(Read { ledger: LedgerId(ledger), first, last, bytes_max: 1, class, skipped: Skipped::NONE })
+        .await
 }
 
 /// Runs the requests that must not wait for low-priority threads: adds, a tail read, a deletion and a fence.

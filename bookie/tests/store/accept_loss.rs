@@ -6,7 +6,7 @@ use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Bookie, Config, Health, InProcess, OpenError, accept_loss, view_loss};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::rpc::{
-    Add, AddError, BookieRef, BookieRpc as _, IdRange, Read, ReadAnswer, ReadClass, UnknownReason,
+    Add, AddError, BookieRef, BookieRpc as _, IdRange, Read, ReadAnswer, ReadClass, Skipped, UnknownReason,
 };
 use geminga_common::clock::SystemClock;
 use geminga_common::disk::sim::SimDisk;
@@ -65,7 +65,19 @@ impl Server {
     async fn read(&self, to: &BookieRef, ledger: LedgerId, first: u64, last: u64) -> ReadAnswer {
         let first = EntryId(first);
         let last = EntryId(last);
-        self.rpc.read(to, Read { ledger, first, last, bytes_max: 1 << 20, class: ReadClass::Tail }).await
+        self.rpc
+            .read(
+                to,
+                Read {
+                    ledger,
+                    first,
+                    last,
+                    bytes_max: 1 << 20,
+                    class: ReadClass::Tail,
+                    skipped: Skipped::NONE,
+                },
+            )
+            .await
     }
 
     async fn flushed(&self, segments: u64) {
@@ -233,7 +245,14 @@ async fn accepting_a_bit_flip_usually_loses_at_most_one_entry() {
             let read = |steps: &Steps, (ledger, id): (LedgerId, u64)| {
                 let first = EntryId(id);
                 let class = ReadClass::Tail;
-                match steps.read(Read { ledger, first, last: first, bytes_max: 1, class }) {
+                match steps.read(Read {
+                    ledger,
+                    first,
+                    last: first,
+                    bytes_max: 1,
+                    class,
+                    skipped: Skipped::NONE,
+                }) {
                     ReadAnswer::Found(found) => {
                         assert_eq!(found[0], entry(ledger, id));
                         Some(true)

@@ -4,7 +4,9 @@ use geminga_bookie::node::follow_watermark;
 use geminga_bookie::test_values::patterned as entry;
 use geminga_bookie::{Bookie, Config, InProcess};
 use geminga_bookie_client::entry::Entry;
-use geminga_bookie_client::rpc::{Add, AddError, BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{
+    Add, AddError, BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass, Skipped,
+};
 use geminga_bookie_client::watermark;
 use geminga_common::clock::{Clock, ManualClock, Mono, SystemClock};
 use geminga_common::disk::sim::SimDisk;
@@ -55,7 +57,14 @@ impl Node {
     async fn read(&self, ledger: u64, first: u64, last: u64) -> ReadAnswer {
         let first = EntryId(first);
         let last = EntryId(last);
-        let read = Read { ledger: LedgerId(ledger), first, last, bytes_max: 1 << 20, class: ReadClass::Tail };
+        let read = Read {
+            ledger: LedgerId(ledger),
+            first,
+            last,
+            bytes_max: 1 << 20,
+            class: ReadClass::Tail,
+            skipped: Skipped::NONE,
+        };
         self.rpc.read(&self.to, read).await
     }
 
@@ -299,6 +308,47 @@ async fn shows(bookie: &Bookie, done: impl Fn(&geminga_bookie::StoreStats) -> bo
 }
 
 #[tokio::test]
+async fn a_sparse_read_returns_the_wanted_entries_up_to_a_corrupt_one() {
+    let disk = SimDisk::new();
+    let mut config = config(Path::new("/sim"));
+    config.block_bytes = 4000;
+    config.ballast = 0;
+    let tasks = TaskGroup::new();
+    let bookie = Bookie::open(config, Arc::new(disk.clone()), SystemClock::shared(), &tasks).unwrap();
+    let entries: Vec<Entry> = (0..60).map(|id| entry(1, id, 900)).collect();
+    bookie.store_copies(LedgerId(1), entries.clone()).await.unwrap();
+    bookie.flush_soon();
+    shows(&bookie, |figures| figures.segments == 1).await;
+    let ids = [1, 2, 9, 30, 31, 58];
+    let read = async |bytes_max| {
+        let (skipped, _) = Skipped::between(&ids.map(EntryId));
+        let class = ReadClass::CatchUp;
+        bookie
+            .read(Read {
+                ledger: LedgerId(1),
+                first: EntryId(1),
+                last: EntryId(58),
+                bytes_max,
+                class,
+                skipped,
+            })
+            .await
+    };
+    let found = |count: usize| {
+        ReadAnswer::Found(ids[..count].iter().map(|id| entries[*id as usize].clone()).collect())
+    };
+    assert_eq!([read(1 << 20).await, read(2000).await, read(0).await], [found(6), found(2), found(1)]);
+
+    let (segment, bytes) =
+        disk.files().into_iter().find(|(path, _)| path.extension().is_some_and(|e| e == "seg")).unwrap();
+    // That is within entry 30.
+    disk.flip(&segment, bytes / 2 + 100, 2);
+    assert_eq!(read(1 << 20).await, found(3));
+    tasks.stop();
+    assert_eq!(tasks.join(Duration::from_secs(10)).await, Vec::<String>::new());
+}
+
+#[tokio::test]
 async fn corruption_found_by_a_read_is_recorded_and_repaired_by_copies() {
     let disk = SimDisk::new();
     let mut config = config(Path::new("/sim"));
@@ -322,7 +372,9 @@ async fn corruption_found_by_a_read_is_recorded_and_repaired_by_copies() {
     let read = async |bookie: &Bookie, id| {
         let first = EntryId(id);
         let last = EntryId(id);
-        bookie.read(Read { ledger, first, last, bytes_max: 1, class: ReadClass::Tail }).await
+        bookie
+            .read(Read { ledger, first, last, bytes_max: 1, class: ReadClass::Tail, skipped: Skipped::NONE })
+            .await
     };
     let all = IdRange { first: EntryId(0), last: EntryId(19) };
     assert!(matches!(read(&bookie, 5).await, ReadAnswer::Unknown(_)));
@@ -433,7 +485,16 @@ async fn a_bad_block_is_found_by_the_scrub_and_answers_unknown() {
     let read = async |bookie: &Bookie, id| {
         let first = EntryId(id);
         let last = EntryId(id);
-        bookie.read(Read { ledger, first, last, bytes_max: 1, class: ReadClass::Repair }).await
+        bookie
+            .read(Read {
+                ledger,
+                first,
+                last,
+                bytes_max: 1,
+                class: ReadClass::Repair,
+                skipped: Skipped::NONE,
+            })
+            .await
     };
     tasks.stop();
     assert!(tasks.join(Duration::from_secs(10)).await.is_empty());

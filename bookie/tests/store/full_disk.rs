@@ -7,7 +7,7 @@ use geminga_bookie::test_values::patterned;
 use geminga_bookie::{Bookie, Config, DiskSpace, Health, OpenError};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
-use geminga_bookie_client::rpc::{Add, AddError, ControlError, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Add, AddError, ControlError, Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::clock::SystemClock;
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::disk::{Disk, RealDisk};
@@ -71,7 +71,14 @@ async fn add_of(
 async fn holds(bookie: &Bookie, ledger: u64, id: u64) -> bool {
     let first = EntryId(id);
     let last = EntryId(id);
-    let read = Read { ledger: LedgerId(ledger), first, last, bytes_max: 1, class: ReadClass::CatchUp };
+    let read = Read {
+        ledger: LedgerId(ledger),
+        first,
+        last,
+        bytes_max: 1,
+        class: ReadClass::CatchUp,
+        skipped: Skipped::NONE,
+    };
     matches!(bookie.read(read).await, ReadAnswer::Found(found) if found[..] == [entry(ledger, id)])
 }
 

@@ -4,7 +4,7 @@ use crate::load::{LEDGERS, Load};
 use crate::node::Node;
 use crate::{Args, median, say};
 use anyhow::{Context as _, Result, bail, ensure};
-use geminga_bookie_client::rpc::{BookieRef, BookieRpc, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{BookieRef, BookieRpc, Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId};
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -105,7 +105,14 @@ async fn read_ledger(
     let mut next = 0;
     while next < entries && !stop.load(Ordering::Relaxed) {
         let last = EntryId(entries - 1);
-        let read = Read { ledger, first: EntryId(next), last, bytes_max: 1 << 20, class: ReadClass::CatchUp };
+        let read = Read {
+            ledger,
+            first: EntryId(next),
+            last,
+            bytes_max: 1 << 20,
+            class: ReadClass::CatchUp,
+            skipped: Skipped::NONE,
+        };
         match rpc.read(to, read).await {
             ReadAnswer::Found(found) => {
                 next += found.len() as u64;

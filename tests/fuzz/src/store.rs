@@ -11,7 +11,7 @@ use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Config, fuzz};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
-use geminga_bookie_client::rpc::{Add, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Add, Read, Skipped, ReadAnswer, ReadClass};
 use geminga_common::clock::{Clock, ManualClock};
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::disk::{Disk as _, OpenMode};
@@ -217,7 +217,7 @@ fn check(steps: &Steps, excuse: Excuse) {
             let first = EntryId(id);
             let last = EntryId(ENTRIES);
             let class = ReadClass::Tail;
-            let read = Read { ledger: LedgerId(ledger), first, last, bytes_max: 400, class };
+            let read = Read { ledger: LedgerId(ledger), first, last, bytes_max: 400, class, skipped: Skipped::NONE };
             match steps.read(read) {
                 ReadAnswer::Found(found) => {
                     let right = found.iter().zip(id..).all(|(found, id)| *found == entry(ledger, id));

@@ -9,7 +9,7 @@ use geminga_bookie_client::record::{ClosedLedger, LedgerRecord};
 use geminga_bookie_client::registry::record::NodeState;
 use geminga_bookie_client::registry::{BookieEntry, Registry};
 use geminga_bookie_client::repair::plan::{Job, MemberStatus, first_missing, ids_of, needs};
-use geminga_bookie_client::rpc::{BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass, Skipped};
 use geminga_broker::cursor::ledger_list::Chain;
 use geminga_broker::repair::closed_ledgers;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId};
@@ -218,6 +218,7 @@ impl Auditor {
                 last: ids.last,
                 bytes_max: READ_BYTES,
                 class: ReadClass::Repair,
+                skipped: Skipped::NONE,
             };
             let entries = match self.bookies.read(member, read).await {
                 ReadAnswer::Found(entries) => entries,

@@ -6,7 +6,7 @@ use crate::call_sites::on;
 use crate::workload::{Asked, What, clock, entry};
 use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Config, Health, OpenError};
-use geminga_bookie_client::rpc::{Add, AddError, ControlError, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Add, AddError, ControlError, Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeMap;
@@ -122,7 +122,14 @@ pub(crate) fn open(disk: &SimDisk, config: &Config) -> Result<Steps, OpenError> 
 fn read(steps: &Steps, ledger: u64, id: u64) -> ReadAnswer {
     let first = EntryId(id);
     let bytes_max = 1;
-    steps.read(Read { ledger: LedgerId(ledger), first, last: first, bytes_max, class: ReadClass::Tail })
+    steps.read(Read {
+        ledger: LedgerId(ledger),
+        first,
+        last: first,
+        bytes_max,
+        class: ReadClass::Tail,
+        skipped: Skipped::NONE,
+    })
 }
 
 /// Checks that each entry found has the bytes that were sent. After data loss, a store guarantees no more.

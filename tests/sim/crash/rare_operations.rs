@@ -8,7 +8,7 @@ use crate::damage::lose;
 use crate::workload::{Run, clock};
 use crate::{Fault, Recorded, Report, record};
 use geminga_bookie::{Accepted, Health, OpenError, StoreIdentity, accept_loss, identify_store, promote};
-use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::checksum::crc32c;
 use geminga_common::disk::sim::{Crash, SimDisk};
 use geminga_common::disk::{Disk as _, OpenMode};
@@ -238,7 +238,14 @@ fn denied(disk: &SimDisk, run: &Recorded) -> Vec<String> {
     for ledger in (0..40).map(LedgerId) {
         let listed = steps.stat(ledger).map(|stat| stat.present).unwrap_or_default();
         for id in listed.iter().flat_map(|run| (run.first.0..=run.last.0).map(EntryId)) {
-            let read = Read { ledger, first: id, last: id, bytes_max: 1 << 20, class: ReadClass::Tail };
+            let read = Read {
+                ledger,
+                first: id,
+                last: id,
+                bytes_max: 1 << 20,
+                class: ReadClass::Tail,
+                skipped: Skipped::NONE,
+            };
             if let ReadAnswer::NotFound(_) = steps.read(read) {
                 found.push(format!("lists {ledger}:{id} and says that it does not exist"));
             }

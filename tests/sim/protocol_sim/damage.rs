@@ -12,7 +12,7 @@ use crate::ledger::Bookies;
 use crate::plan::{SECOND, Us};
 use crate::world::World;
 use geminga_bookie::Health;
-use geminga_bookie_client::rpc::{BookieRef, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{BookieRef, Read, ReadAnswer, ReadClass, Skipped};
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
@@ -158,7 +158,14 @@ impl World {
         }
         let steps = self.nodes[at].steps.as_ref()?;
         let readable = |ledger, first| {
-            let read = Read { ledger, first, last: first, bytes_max: 4000, class: ReadClass::Repair };
+            let read = Read {
+                ledger,
+                first,
+                last: first,
+                bytes_max: 4000,
+                class: ReadClass::Repair,
+                skipped: Skipped::NONE,
+            };
             matches!(steps.read(read), ReadAnswer::Found(_))
         };
         let bears = self.check.bears_the_loss_of(&victim_ref, &hurt, readable);

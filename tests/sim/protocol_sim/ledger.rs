@@ -11,7 +11,9 @@ use geminga_bookie_client::ledgers::{ReadError, read};
 use geminga_bookie_client::quorum::SlotSet;
 use geminga_bookie_client::record::{Fragment, LedgerRecord, LedgerState, OpId};
 use geminga_bookie_client::recovery::state::{BATCH_BYTES, Effect, State, Verdict};
-use geminga_bookie_client::rpc::{Add, AddError, BookieRef, ControlError, Read, ReadAnswer, ReadClass, Tail};
+use geminga_bookie_client::rpc::{
+    Add, AddError, BookieRef, ControlError, Read, ReadAnswer, ReadClass, Skipped, Tail,
+};
 use geminga_bookie_client::writer::state::ChangeOutcome;
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{MetaError, Record, Revision, TxnOutcome};
@@ -237,7 +239,14 @@ fn carry_out(cx: &Cx, record: &LedgerRecord, effect: Effect, inbox: &Inbox<Happe
             }
         }),
         Effect::Read { slot, to, first, last } => {
-            let read = Read { ledger, first, last, bytes_max: BATCH_BYTES, class: ReadClass::Tail };
+            let read = Read {
+                ledger,
+                first,
+                last,
+                bytes_max: BATCH_BYTES,
+                class: ReadClass::Tail,
+                skipped: Skipped::NONE,
+            };
             cx.send(&to, Req::Read(read), move |outcome| {
                 if let Outcome::Read(answer) = outcome {
                     inbox.push(Happened::Read(slot, first, answer));

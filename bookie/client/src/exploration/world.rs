@@ -10,7 +10,8 @@ use crate::record::{Fragment, LedgerRecord, LedgerState, OpId, RepairRange};
 use crate::recovery::resume::state as resume;
 use crate::recovery::state as recovery;
 use crate::rpc::{
-    Add, AddError, BookieRef, ControlError, LedgerEnd, Read, ReadAnswer, ReadClass, Tail, UnknownReason,
+    Add, AddError, BookieRef, ControlError, LedgerEnd, Read, ReadAnswer, ReadClass, Skipped, Tail,
+    UnknownReason,
 };
 use crate::test_values::{self, holds, owner};
 use crate::writer::state as writer;
@@ -616,7 +617,8 @@ impl World {
                     recovery::Effect::Read { slot, to, first, last } => {
                         let bytes_max = 1 << 20;
                         let class = ReadClass::Tail;
-                        let read = Read { ledger: LEDGER, first, last, bytes_max, class };
+                        let read =
+                            Read { ledger: LEDGER, first, last, bytes_max, class, skipped: Skipped::NONE };
                         self.net.push(Msg::Read(n, slot, to, read));
                     }
                     recovery::Effect::ReadLast(id) => self.net.push(Msg::ReadLast(n, id)),

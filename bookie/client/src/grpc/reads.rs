@@ -65,6 +65,7 @@ impl Reads {
             first: read.first.0,
             last: read.last.0,
             bytes_max: read.bytes_max as u64,
+            skipped: read.skipped.encode(),
         });
         None
     }

@@ -13,7 +13,7 @@ use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerAttributes, LedgerRecord, OpId};
 use crate::recovery::resume::{self, fences::Fences};
 use crate::repair::former_holders::{self, members};
-use crate::rpc::{BookieRef, BookieRpc, ControlError, ReadClass};
+use crate::rpc::{BookieRef, BookieRpc, ControlError, IdRange, ReadClass, Skipped};
 use crate::writer::state::{ChangeOutcome, Limits, State};
 use crate::writer::{LedgerWriter, open_record};
 use futures::FutureExt;
@@ -326,7 +326,18 @@ impl Ledgers for LedgerClient {
         bytes_max: usize,
         class: ReadClass,
     ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>> {
-        let plan = read::plan(view, first, last, bytes_max, class);
+        self.read_skipping(view, IdRange { first, last }, Skipped::NONE, bytes_max, class)
+    }
+
+    fn read_skipping(
+        &self,
+        view: &LedgerView,
+        IdRange { first, last }: IdRange,
+        skipped: Skipped,
+        bytes_max: usize,
+        class: ReadClass,
+    ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>> {
+        let plan = read::plan(view, first, last, bytes_max, class).map(|plan| plan.skipping(skipped));
         let inner = self.inner.clone();
         let id = view.id;
         let only = plan.as_ref().and_then(read::Plan::only_holder).cloned();

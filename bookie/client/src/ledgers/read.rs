@@ -9,9 +9,9 @@ use super::hedge::{HEDGE_DELAY_MAX, Hedge};
 use super::{LedgerView, ReadError};
 use crate::entry::Entry;
 use crate::injected_bugs::{InjectedBug, active};
-use crate::rpc::{BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
+use crate::rpc::{BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass, Skipped};
 use futures::stream::{FuturesUnordered, StreamExt};
-use geminga_common::ids::{EntryId, LedgerId};
+use geminga_common::ids::EntryId;
 use std::collections::VecDeque;
 use tokio::time::Instant;
 
@@ -42,7 +42,7 @@ pub fn plan(
     let last = end.map_or(last, |end| last.min(end)).max(first);
     let slots = view.quorum.write_order(first);
     Some(Plan {
-        request: Read { ledger: view.id, first, last, bytes_max, class },
+        request: Read { ledger: view.id, first, last, bytes_max, class, skipped: Skipped::NONE },
         untried: slots.filter_map(|slot| fragment.ensemble.get(slot as usize)?.clone()).collect(),
         negative: view.quorum.negative(),
         absent: 0,
@@ -54,6 +54,13 @@ impl Plan {
     /// Returns the bookie if only one is left to ask.
     pub(crate) fn only_holder(&self) -> Option<&BookieRef> {
         self.untried.front().filter(|_| self.untried.len() == 1)
+    }
+
+    /// Lets the bookies leave these entries out.
+    #[must_use]
+    pub(crate) fn skipping(mut self, skipped: Skipped) -> Self {
+        self.request.skipped = skipped;
+        self
     }
 
     /// Returns the request to send to each bookie.
@@ -78,7 +85,7 @@ impl Plan {
         let Read { ledger, first, last, .. } = self.request;
         match answer {
             ReadAnswer::Found(entries) => {
-                let entries = intact(ledger, first, last, entries);
+                let entries = intact(&self.request, entries);
                 if !entries.is_empty() {
                     return Some(entries);
                 }
@@ -153,10 +160,10 @@ pub(crate) async fn run(rpc: &dyn BookieRpc, hedge: &Hedge, mut plan: Plan) -> R
     Err(plan.error())
 }
 
-/// Returns the longest prefix of `entries` that has consecutive ids from `first` and valid checksums.
-pub(crate) fn intact(ledger: LedgerId, first: EntryId, last: EntryId, mut entries: Vec<Entry>) -> Vec<Entry> {
-    let good = |(entry, id): &(&Entry, u64)| entry.id.0 == *id && *id <= last.0 && entry.verify(ledger);
-    let run = entries.iter().zip(first.0..).take_while(good).count();
+/// Returns the longest prefix of `entries` that has the requested ids and valid checksums.
+pub(crate) fn intact(read: &Read, mut entries: Vec<Entry>) -> Vec<Entry> {
+    let verified = entries.iter().take_while(|entry| entry.verify(read.ledger)).map(|entry| entry.id);
+    let run = read.skipped.valid_prefix(read.first, read.last, verified);
     entries.truncate(run);
     entries
 }

@@ -21,7 +21,9 @@ use crate::placement::Scope;
 use crate::quorum::SlotSet;
 use crate::record::{ClosedLedger, LedgerRecord, LedgerState};
 use crate::repair::former_holders::{self, members};
-use crate::rpc::{Add, AddError, BookieRef, ControlError, IdRange, Read, ReadAnswer, ReadClass, Tail};
+use crate::rpc::{
+    Add, AddError, BookieRef, ControlError, IdRange, Read, ReadAnswer, ReadClass, Skipped, Tail,
+};
 use crate::writer::state::ChangeOutcome;
 use diagnostics::Diagnostics;
 use futures::StreamExt;
@@ -282,7 +284,14 @@ fn start_call(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxF
             fence.map(move |result| Event::Tail(slot, result)).boxed()
         }
         Effect::Read { slot, to, first, last } => {
-            let read = Read { ledger, first, last, bytes_max: BATCH_BYTES, class: ReadClass::Tail };
+            let read = Read {
+                ledger,
+                first,
+                last,
+                bytes_max: BATCH_BYTES,
+                class: ReadClass::Tail,
+                skipped: Skipped::NONE,
+            };
             inner.rpc.read(&to, read).map(move |answer| Event::Read(slot, first, answer)).boxed()
         }
         Effect::ReadLast(id) => {

@@ -14,7 +14,9 @@ use crate::record::{
 use crate::registry::Registry;
 use crate::registry::record::NodeState;
 use crate::registry::rollback_detection::Waiting;
-use crate::rpc::{BookieRef, BookieRpc, ControlError, IdRange, ListedLedger, Read, ReadAnswer, ReadClass};
+use crate::rpc::{
+    BookieRef, BookieRpc, ControlError, IdRange, ListedLedger, Read, ReadAnswer, ReadClass, Skipped,
+};
 use futures::future::join_all;
 use geminga_common::ids::{BookieId, EntryId, LedgerId, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,7 +208,14 @@ impl Locator<'_> {
         id: EntryId,
         copies: &Copies,
     ) -> Result<Option<Entry>, Unanswered> {
-        let read = Read { ledger, first: id, last: id, bytes_max: 1, class: ReadClass::Tail };
+        let read = Read {
+            ledger,
+            first: id,
+            last: id,
+            bytes_max: 1,
+            class: ReadClass::Tail,
+            skipped: Skipped::NONE,
+        };
         let mut failure = None;
         for (bookie, held) in &copies.held {
             if !held.iter().any(|ids| (ids.first..=ids.last).contains(&id)) {

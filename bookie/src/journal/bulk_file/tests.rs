@@ -6,7 +6,7 @@ use crate::test_values::{self, add, entry, patterned};
 use crate::{Config, Health};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Entry;
-use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::buffer_pool::Buffer;
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
@@ -58,7 +58,14 @@ fn with_bulk_file(disk: &SimDisk) -> Steps {
 fn read(steps: &Steps, ledger: u64, first: u64) -> ReadAnswer {
     let first = EntryId(first);
     let last = EntryId(99);
-    steps.read(Read { ledger: LedgerId(ledger), first, last, bytes_max: 1 << 20, class: ReadClass::Tail })
+    steps.read(Read {
+        ledger: LedgerId(ledger),
+        first,
+        last,
+        bytes_max: 1 << 20,
+        class: ReadClass::Tail,
+        skipped: Skipped::NONE,
+    })
 }
 
 fn five(ledger: u64) -> ReadAnswer {

@@ -2,7 +2,7 @@
 
 use crate::single_threaded::Steps;
 use crate::test_values;
-use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
 use geminga_common::ids::{BookieId, EntryId, LedgerId, Term};
@@ -46,7 +46,8 @@ fn reads(steps: &Steps, ledger: u64) -> bool {
     let ledger = LedgerId(ledger);
     let first = EntryId(0);
     let last = EntryId(9);
-    let read = Read { ledger, first, last, bytes_max: 1 << 20, class: ReadClass::Tail };
+    let read =
+        Read { ledger, first, last, bytes_max: 1 << 20, class: ReadClass::Tail, skipped: Skipped::NONE };
     matches!(steps.read(read), ReadAnswer::Found(entries) if entries.len() == 10)
 }
 

@@ -7,7 +7,7 @@ use crate::format::journal::{Owner, decode_header};
 use crate::manifest::Manifest;
 use crate::single_threaded::Steps;
 use crate::{Config, Health, OpenError, test_values};
-use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
 use geminga_common::disk::{Disk as _, OpenMode};
@@ -79,7 +79,14 @@ fn readable(steps: &Steps) -> u64 {
     for (ledger, id) in LEDGERS.into_iter().flat_map(|ledger| (0..ENTRIES).map(move |id| (ledger, id))) {
         let ledger = LedgerId(ledger);
         let first = EntryId(id);
-        match steps.read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail }) {
+        match steps.read(Read {
+            ledger,
+            first,
+            last: first,
+            bytes_max: 1,
+            class: ReadClass::Tail,
+            skipped: Skipped::NONE,
+        }) {
             ReadAnswer::Found(_) => found += 1,
             ReadAnswer::Unknown(_) => {}
             ReadAnswer::NotFound(_) | ReadAnswer::Lost { .. } => {

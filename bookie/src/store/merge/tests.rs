@@ -4,7 +4,7 @@ use crate::shard::{AddCallback, Admitted, Op, answer};
 use crate::single_threaded::Steps;
 use crate::store::{Flushed, Store};
 use crate::test_values;
-use geminga_bookie_client::rpc::{Add, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Add, Read, ReadAnswer, ReadClass, Skipped};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::AlignedBuf;
 use geminga_common::disk::sim::{Crash, SimDisk};
@@ -35,7 +35,14 @@ fn add(steps: &mut Steps, flush: u64, size: usize) {
 fn reads(steps: &Steps, id: u64, size: usize) -> bool {
     let first = EntryId(id);
     let last = EntryId(id);
-    let read = Read { ledger: LedgerId(1), first, last, bytes_max: 1 << 20, class: ReadClass::Tail };
+    let read = Read {
+        ledger: LedgerId(1),
+        first,
+        last,
+        bytes_max: 1 << 20,
+        class: ReadClass::Tail,
+        skipped: Skipped::NONE,
+    };
     matches!(steps.read(read), ReadAnswer::Found(entries) if entries == [test_values::patterned(1, id, size)])
 }
 

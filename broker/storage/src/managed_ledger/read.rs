@@ -2,8 +2,8 @@
 //!
 //! Tail reads come straight from the cache. Older entries are fetched in windows that double while a reader
 //! reads sequentially. Readers at the same position share one fetch. Surplus entries are cached as a block
-//! for the next read. Point reads, which serve redelivery, fetch only what was requested and do not affect
-//! the windows.
+//! for the next read. Point reads, which serve redelivery and priorities, return only what was requested and do not
+//! affect the windows.
 
 use super::config::Config;
 use super::entry::{ReadEntry, ReadLimit};
@@ -18,6 +18,8 @@ use std::collections::HashMap;
 /// Maximum number of read-ahead window sizes that a topic remembers. When it is reached, all readers restart
 /// with the smallest window.
 const WINDOWS_MAX: usize = 256;
+/// Points share a read if at most this much lies between them. A bookie would read a block of this size anyway.
+const GAP_BYTES_MAX: u64 = 128 << 10;
 
 #[derive(Debug, Default)]
 struct Fetch {
@@ -185,9 +187,11 @@ pub(super) fn read_at(
     let by_ledger: HashMap<LedgerId, LedgerSource> =
         missing.map(|ledger| (ledger, sources.of(ledger))).collect();
     let events = sources.cx.events.clone();
+    let (entries, bytes) = sources.state.totals();
+    let gap_max = GAP_BYTES_MAX / bytes.div_ceil(entries.max(1)).max(1);
     sources.cx.deps.tasks.spawn("replay read", OnFailure::StopProcess, async move {
         let mut fetched = 0;
-        let result = read_points(&by_ledger, parts, bytes_max, &mut fetched).await;
+        let result = read_points(&by_ledger, parts, gap_max, bytes_max, &mut fetched).await;
         events(Event(EventKind::Points { token, result, fetched }));
     });
     ReadOutcome::Pending(token)
@@ -215,10 +219,11 @@ pub(super) fn reclassify(sources: Sources<'_>, error: ReadError) -> ReadError {
     }
 }
 
-/// Fetches the uncached entries, merging adjacent ones into one read, until `bytes_max` is reached.
+/// Fetches the uncached entries until `bytes_max` is reached. One read spans gaps of up to `gap_max` entries.
 async fn read_points(
     sources: &HashMap<LedgerId, LedgerSource>,
     parts: Vec<Result<ReadEntry, Position>>,
+    gap_max: u64,
     bytes_max: usize,
     fetched: &mut u64,
 ) -> Result<Vec<ReadEntry>, ReadError> {
@@ -237,18 +242,19 @@ async fn read_points(
             Err(missing) => missing,
         };
         let source = sources.get(&first.ledger).ok_or(ReadError::Unavailable(first))?;
-        let mut last = first.entry;
-        let follows = |p: &Result<ReadEntry, Position>, last: EntryId| {
-            p.as_ref().is_err_and(|at| *at == Position::new(first.ledger, last.next()))
+        let mut ids = vec![first.entry];
+        let is_near = |at: &Position, last: EntryId| {
+            at.ledger == first.ledger && at.entry > last && at.entry.0 - last.0 - 1 <= gap_max
         };
-        while parts.next_if(|p| follows(p, last)).is_some() {
-            last = last.next();
+        while let Some(Err(next)) =
+            parts.next_if(|part| part.as_ref().is_err_and(|at| is_near(at, ids[ids.len() - 1])))
+        {
+            ids.push(next.entry);
         }
-        // A read may return only part of the range.
-        let mut next = first.entry;
-        while left > 0 && next <= last {
-            let run = source.read(next, last, left, ReadClass::CatchUp).await?;
-            next = EntryId(next.0 + run.len() as u64);
+        let mut unread = &ids[..];
+        while left > 0 && !unread.is_empty() {
+            let run = source.read_some(unread, left).await?;
+            unread = &unread[run.len()..];
             left = left.saturating_sub(run.iter().map(|found| found.entry.size()).sum());
             *fetched += run.len() as u64;
             all.extend(run);

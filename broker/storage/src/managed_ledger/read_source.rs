@@ -9,9 +9,10 @@ use super::entry::{Entry, ReadEntry};
 use super::error::ReadError;
 use super::refresh::{BookieReader, LastRefresh};
 use super::state::{Segment, State};
+use bytes::Bytes;
 use geminga_bookie_client::entry::{self, Header};
 use geminga_bookie_client::ledgers::{LedgerView, ReadError as LedgerReadError, Writer};
-use geminga_bookie_client::rpc::ReadClass;
+use geminga_bookie_client::rpc::{IdRange, ReadClass, Skipped};
 use geminga_common::error::Coded as _;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_offload::format::footer::Footer;
@@ -121,6 +122,37 @@ impl LedgerSource {
         bytes_max: usize,
         class: ReadClass,
     ) -> Result<Vec<ReadEntry>, ReadError> {
+        self.read_skipping(IdRange { first, last }, Skipped::NONE, bytes_max, class).await
+    }
+
+    /// Reads the first of some ascending entries, and as many of the next ones as one read returns.
+    pub(super) async fn read_some(
+        &self,
+        ids: &[EntryId],
+        bytes_max: usize,
+    ) -> Result<Vec<ReadEntry>, ReadError> {
+        let (skipped, covered) = Skipped::between(ids);
+        let range = IdRange { first: ids[0], last: ids[covered - 1] };
+        let mut entries = self.read_skipping(range, skipped, bytes_max, ReadClass::CatchUp).await?;
+        let returned = entries.len();
+        entries.retain(|read| ids.binary_search(&read.position.entry).is_ok());
+        if entries.len() < returned {
+            // Slices would keep the other entries in memory.
+            entries
+                .iter_mut()
+                .for_each(|read| read.entry.payload = Bytes::copy_from_slice(&read.entry.payload));
+        }
+        Ok(entries)
+    }
+
+    async fn read_skipping(
+        &self,
+        ids: IdRange,
+        skipped: Skipped,
+        bytes_max: usize,
+        class: ReadClass,
+    ) -> Result<Vec<ReadEntry>, ReadError> {
+        let IdRange { first, last } = ids;
         let at = Position::new(self.ledger, first);
         let mut failed =
             if self.lacks_store { ReadError::NoObjectStore(at) } else { ReadError::Unavailable(at) };
@@ -133,8 +165,8 @@ impl LedgerSource {
             }
         }
         if let Some(view) = &self.view {
-            let read = self.bookies.read(view, first, last, bytes_max, class).await;
-            match self.checked(first, last, read) {
+            let read = self.bookies.read_skipping(view, ids, skipped, bytes_max, class).await;
+            match self.checked(ids, skipped, read) {
                 Ok(entries) => return Ok(entries),
                 Err(error) => failed = error,
             }
@@ -156,7 +188,7 @@ impl LedgerSource {
         // the threads that serve publishers.
         let open = move |entries| decode_entries(ledger, entries);
         match reader.read(*target, first..=last, bytes_max, self.next.clone(), open).await {
-            Ok(entries) => self.checked(first, last, entries),
+            Ok(entries) => self.checked(IdRange { first, last }, Skipped::NONE, entries),
             Err(error) => Err(ReadError::ObjectStore(at, error.code(), error.to_string())),
         }
     }
@@ -171,11 +203,11 @@ impl LedgerSource {
         index.map(Some).map_err(|error| ReadError::ObjectStore(at, error.code(), error.to_string()))
     }
 
-    /// Converts the result of a ledger read. Rejects a response that is empty or has a gap.
+    /// Converts the result of a ledger read. Rejects a response that is empty or lacks a wanted entry.
     fn checked(
         &self,
-        first: EntryId,
-        last: EntryId,
+        IdRange { first, last }: IdRange,
+        skipped: Skipped,
         read: Result<Vec<entry::Entry>, LedgerReadError>,
     ) -> Result<Vec<ReadEntry>, ReadError> {
         let entries = read.map_err(|e| match e {
@@ -189,8 +221,8 @@ impl LedgerSource {
             }
             LedgerReadError::Lost(ids) => ReadError::Lost(Position::new(self.ledger, ids.first), ids.last),
         })?;
-        let runs_on = (first.0..).zip(&entries).all(|(id, e)| e.id.0 == id && e.id <= last);
-        if entries.is_empty() || !runs_on {
+        let valid = skipped.valid_prefix(first, last, entries.iter().map(|entry| entry.id));
+        if entries.is_empty() || valid < entries.len() {
             return Err(ReadError::Unavailable(Position::new(self.ledger, first)));
         }
         let entry = |e: entry::Entry| {

@@ -10,7 +10,7 @@ use super::event::{Event, EventKind, Events, RefreshedRecord};
 use super::record;
 use geminga_bookie_client::entry;
 use geminga_bookie_client::ledgers::{LedgerView, ReadError as LedgerReadError};
-use geminga_bookie_client::rpc::ReadClass;
+use geminga_bookie_client::rpc::{IdRange, ReadClass, Skipped};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId};
 use std::sync::Arc;
@@ -52,12 +52,24 @@ impl BookieReader {
         bytes_max: usize,
         class: ReadClass,
     ) -> Result<Vec<entry::Entry>, LedgerReadError> {
-        let read = self.deps.ledgers.read(view, first, last, bytes_max, class).await;
+        self.read_skipping(view, IdRange { first, last }, Skipped::NONE, bytes_max, class).await
+    }
+
+    /// Like [`Self::read`], but the result may lack the entries in `skipped`.
+    pub(super) async fn read_skipping(
+        &self,
+        view: &LedgerView,
+        ids: IdRange,
+        skipped: Skipped,
+        bytes_max: usize,
+        class: ReadClass,
+    ) -> Result<Vec<entry::Entry>, LedgerReadError> {
+        let read = self.deps.ledgers.read_skipping(view, ids, skipped, bytes_max, class).await;
         if read.is_ok() || self.open == Some(view.id) {
             return read;
         }
         match self.moved(view).await {
-            Some(now) => self.deps.ledgers.read(&now, first, last, bytes_max, class).await,
+            Some(now) => self.deps.ledgers.read_skipping(&now, ids, skipped, bytes_max, class).await,
             None => read,
         }
     }

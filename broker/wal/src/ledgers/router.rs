@@ -18,7 +18,7 @@ use geminga_bookie_client::ledgers::{
 use geminga_bookie_client::ownership::Ownership;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::{Fragment, LedgerAttributes};
-use geminga_bookie_client::rpc::ReadClass;
+use geminga_bookie_client::rpc::{IdRange, ReadClass, Skipped};
 use geminga_common::ids::{EntryId, LedgerId, WalId};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn};
 use geminga_offload::cost::Usage;
@@ -294,9 +294,20 @@ impl Ledgers for Router {
         bytes_max: usize,
         class: ReadClass,
     ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>> {
+        self.read_skipping(view, IdRange { first, last }, Skipped::NONE, bytes_max, class)
+    }
+
+    fn read_skipping(
+        &self,
+        view: &LedgerView,
+        ids: IdRange,
+        skipped: Skipped,
+        bytes_max: usize,
+        class: ReadClass,
+    ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>> {
         match view.wal {
-            Some(wal) => self.clone().read_log(wal, view.id, first..=last, bytes_max).boxed(),
-            None => self.cx.host.bookies.read(view, first, last, bytes_max, class),
+            Some(wal) => self.clone().read_log(wal, view.id, ids.first..=ids.last, bytes_max).boxed(),
+            None => self.cx.host.bookies.read_skipping(view, ids, skipped, bytes_max, class),
         }
     }
 

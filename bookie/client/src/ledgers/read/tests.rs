@@ -7,7 +7,7 @@ use crate::record::Fragment;
 use crate::rpc::Add;
 use crate::test_values;
 use bytes::Bytes;
-use geminga_common::ids::Term;
+use geminga_common::ids::{LedgerId, Term};
 use std::time::Duration;
 
 const LEDGER: LedgerId = LedgerId(1);
