@@ -6,7 +6,7 @@ from pathlib import Path
 from statistics import median
 from threading import Thread
 
-from e2e.mqtt import wire
+from e2e.mqtt import routing, wire
 from harness.presets import standalone
 from harness.security import token
 from harness.server import Server
@@ -82,11 +82,12 @@ def table(binary: Path, plan: Plan, root: Path) -> str:
         ruled = namespace_with(server, "ruled", has_rules=True)
         costs = [[echo(server, it, 20 * count)[0] for it in (ruled, plain)] for _ in range(ROUNDS)]
         rows.append(row("CPU per message with permissions, to without", median(a / max(b, 0.01) for a, b in costs), COST_TARGET))
+        routing.change(server.rest, plain, 4)
         for order in ("client", "topic"):
             server.rest("PUT", f"namespaces/{plain}/property/mqtt.order/{order}")
             rows.append(
                 row(
-                    f"Messages/s of one connection over 16 names, `mqtt.order={order}`",
+                    f"Messages/s of one connection over 16 names on 4 partitions, `mqtt.order={order}`",
                     count / echo(server, plain, count, 16)[1],
                 )
             )

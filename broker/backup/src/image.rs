@@ -114,6 +114,8 @@ pub enum RecordKind {
     Schema = 9,
     Subject = 10,
     Acl = 11,
+    /// Has no value. It keeps release 0.3 from restoring an MQTT topic whose routing it would ignore.
+    MqttRouting = 12,
 }
 
 impl RecordKind {

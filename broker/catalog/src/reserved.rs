@@ -18,6 +18,18 @@ pub const HOLD_SUBSCRIPTION: &str = "__mqtt";
 /// The topic that stores the MQTT messages of a namespace.
 pub const MQTT_TOPIC: &str = "mqtt";
 
+/// The most partitions of that topic that MQTT uses, because every session shard reads all of them.
+pub const MQTT_PARTITIONS_MAX: u32 = 64;
+
+/// The topic property in which MQTT records how many partitions it reads.
+pub const MQTT_COUNT_PROPERTY: &str = "mqtt.partitions";
+
+/// The topic property in which MQTT records the partitions that it writes to. It needs cluster level 8.
+pub const MQTT_ROUTING_PROPERTY: &str = "mqtt.routing";
+
+/// The namespace property with which an administrator sets how many partitions MQTT writes to.
+pub const MQTT_ACTIVE_PROPERTY: &str = "mqtt.active-partitions";
+
 /// The topic in which a namespace's RocketMQ transactions wait for their commit. Only administrators may use it.
 pub const HALF_MESSAGE_TOPIC: &str = "__rocketmq-half";
 

@@ -55,6 +55,10 @@ impl Level {
 
     /// The level from which calls between brokers contain no JSON.
     pub const BINARY_CALLS: Self = Self(8);
+    /// The level from which MQTT can write to fewer partitions than its topic has.
+    pub const MQTT_ROUTING: Self = Self(8);
+    /// The level from which a work queue stores its counts when it closes.
+    pub const QUEUE_COUNTS: Self = Self(8);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

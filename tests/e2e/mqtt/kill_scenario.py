@@ -1,16 +1,18 @@
 """Persistent sessions that publish and subscribe with QoS 1 and 2 while bundles move and brokers are killed.
+Each of these events interrupts a change of the number of active partitions.
 
 The clients keep the session state that the specification requires and nothing more, so every duplicate is the server's.
 """
 
+import itertools
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from e2e.disruptions import Disruptions, Publisher, Worker
-from harness.cluster import Cluster
+from harness.cluster import BROKERS, Cluster
 from harness.names import payloads, unique
 
-from . import wire
+from . import routing, wire
 from .clients import FIRST_ERROR, Mqtt
 
 # So few packet ids are reused at once, which exposes a server that remembers one for too long.
@@ -89,6 +91,20 @@ class Subscriber(Worker):
         connection.acknowledge(wire.PUBREC if qos == 2 else wire.PUBACK, packet_id)
 
 
+class Rerouting(Disruptions):
+    counts = itertools.cycle([4, 1, 3, 2])
+
+    def under_load(self, event: Callable[[], None]) -> None:
+        def rest(method: str, path: str) -> object:
+            return self.cluster.rest(BROKERS[0], method, f"/admin/v2/{path}")
+
+        def during_a_change() -> None:
+            routing.request(rest, "public/default", next(self.counts))
+            event()
+
+        super().under_load(during_a_change)
+
+
 def have_all(subscribers: list[Subscriber], devices: list[Device]) -> bool:
     """Whether the subscribers together have every message."""
     return all(len(set().union(*(each.received[device.topic] for each in subscribers))) == device.sent for device in devices)
@@ -104,7 +120,7 @@ def run(cluster: Cluster, mqtt: Mqtt, kills: int) -> None:
     def caught_up() -> bool:
         return have_all(group, devices) and all(have_all([each], devices) for each in online)
 
-    with Disruptions(cluster, devices, online + group, caught_up) as disruptions:
+    with Rerouting(cluster, devices, online + group, caught_up) as disruptions:
         disruptions.run(kills)
     with Disruptions(cluster, [], [offline], lambda: have_all([offline], devices)) as disruptions:
         disruptions.settle()

@@ -4,11 +4,23 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from harness.cluster import BROKERS
 from harness.names import payloads, unique
 
+from . import routing
 from .clients import Client, Mqtt, will
 
 COUNT = 300
+
+
+@pytest.fixture(scope="module", autouse=True)
+def several_partitions(request: pytest.FixtureRequest, topology: str) -> None:
+    """One partition would have the order by itself."""
+    if topology == "standalone":
+        routing.request(request.getfixturevalue("server").rest, "public/default", 4)
+    elif topology != "reference":
+        cluster = request.getfixturevalue("stable_cluster")
+        routing.request(lambda method, path: cluster.rest(BROKERS[0], method, f"/admin/v2/{path}"), "public/default", 4)
 
 
 def publish_over_many_names(client: Client, root: str, qos: int) -> list[bytes]:

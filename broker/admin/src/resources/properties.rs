@@ -8,8 +8,12 @@ use crate::response::{Json, NoContent, RestError, RestResult, Text};
 use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, TopicOperation};
+use geminga_broker_catalog::reserved::{
+    MQTT_ACTIVE_PROPERTY, MQTT_COUNT_PROPERTY, MQTT_PARTITIONS_MAX, MQTT_TOPIC,
+};
 use geminga_broker_catalog::{Policies, TopicRecord};
-use geminga_common::names::{NamespaceName, TopicName, percent_decode};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::{Domain, NamespaceName, TopicName, percent_decode};
 use std::collections::BTreeMap;
 
 const KEY: Query = Query::new("key", QueryKind::Text, "The property to remove.");
@@ -59,13 +63,33 @@ async fn get_one(_: &Rest, req: &Request, namespace: &KnownNamespace) -> RestRes
 
 async fn set_many(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let added = req.properties()?;
+    if let Some(value) = added.get(MQTT_ACTIVE_PROPERTY) {
+        check_active_partitions(rest, name, value).await?;
+    }
     change_namespace(rest, name, |map| map.extend(added.clone())).await
 }
 
 async fn set_one(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let key = decoded(req, "key")?;
     let value = decoded(req, "value")?;
+    if key == MQTT_ACTIVE_PROPERTY {
+        check_active_partitions(rest, name, &value).await?;
+    }
     change_namespace(rest, name, |map| drop(map.insert(key.clone(), value.clone()))).await
+}
+
+async fn check_active_partitions(rest: &Rest, name: &NamespaceName, value: &str) -> RestResult<()> {
+    let record = rest.namespaces.partitioned(&TopicName::new(Domain::Persistent, name.clone(), MQTT_TOPIC)?);
+    let count = record.map(|it| {
+        it.properties.get(MQTT_COUNT_PROPERTY).and_then(|count| count.parse().ok()).unwrap_or(it.partitions)
+    });
+    let most = count.unwrap_or(u32::MAX).min(MQTT_PARTITIONS_MAX);
+    if !value.parse().is_ok_and(|active| (1..=most).contains(&active)) {
+        return Err(RestError::precondition(format!(
+            "{MQTT_ACTIVE_PROPERTY} must be a number from 1 to {most}"
+        )));
+    }
+    super::require_level(rest, Level::MQTT_ROUTING, MQTT_ACTIVE_PROPERTY).await
 }
 
 async fn clear(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult {

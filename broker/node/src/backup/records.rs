@@ -5,6 +5,7 @@ use super::topic_settings::{stored_policies, topic_settings};
 use bytes::Bytes;
 use geminga_broker_backup::calls::{Catalog, RestoreCluster, RestoreNamespace};
 use geminga_broker_backup::image::{Record, RecordKind};
+use geminga_broker_catalog::reserved::MQTT_ROUTING_PROPERTY;
 use geminga_broker_catalog::{PartitionedTopicMetadata, Policies, Secret, Tenant, User, decode, encode};
 use geminga_broker_rules::TopicError;
 use geminga_broker_topic::loading::Topics;
@@ -100,7 +101,15 @@ pub(super) async fn of_namespace(
             list(storage, kind, namespace_prefix(&storage.keys, kind, name)).await.map_err(of_metadata)?,
         );
     }
+    if records.iter().any(has_mqtt_routing) {
+        records.push(Record { kind: RecordKind::MqttRouting.into(), ..Record::default() });
+    }
     Ok(Catalog { records, bundles })
+}
+
+fn has_mqtt_routing(record: &Record) -> bool {
+    let has_routing = |topic: PartitionedTopicMetadata| topic.properties.contains_key(MQTT_ROUTING_PROPERTY);
+    record.kind() == RecordKind::PartitionedTopic && decode(&record.value).is_ok_and(has_routing)
 }
 
 pub(super) fn bundles_of(policies: &Policies) -> Result<Bundles, TopicError> {
@@ -112,7 +121,7 @@ pub(super) fn bundles_of(policies: &Policies) -> Result<Bundles, TopicError> {
 pub(super) async fn check_level(topics: &Topics, records: &[Record]) -> Result<(), TopicError> {
     let is_encrypted = |user: User| user.access_keys.values().any(|it| matches!(it, Secret::Encrypted(_)));
     let needs_level = |record: &Record| match record.kind() {
-        RecordKind::Acl => true,
+        RecordKind::Acl | RecordKind::MqttRouting => true,
         RecordKind::User => decode(&record.value).is_ok_and(is_encrypted),
         _ => false,
     };
@@ -120,7 +129,7 @@ pub(super) async fn check_level(topics: &Topics, records: &[Record]) -> Result<(
         topics
             .context
             .level
-            .require(Level::TENANT_ISOLATION, "restoring the ACLs or secrets of this backup")
+            .require(Level::TENANT_ISOLATION, "restoring the ACLs, secrets or MQTT topics of this backup")
             .await?;
     }
     Ok(())

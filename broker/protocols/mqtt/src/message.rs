@@ -17,11 +17,13 @@ impl Ends {
         Self(bytes.into())
     }
 
-    /// `position` gives the first index of a partition that is still to come.
-    pub(crate) fn are_reached(&self, position: impl Fn(usize) -> u64) -> bool {
+    /// The partitions that still have such messages. `position` gives the first index of a partition that is still to come.
+    pub(crate) fn unreached(&self, position: impl Fn(usize) -> u64) -> impl Iterator<Item = usize> {
         let mut rest = &self.0[..];
-        let ends = std::iter::from_fn(|| (!rest.is_empty()).then(|| decode_varint(&mut rest).ok())?);
-        ends.enumerate().all(|(partition, end)| end <= position(partition))
+        let ends = std::iter::from_fn(move || (!rest.is_empty()).then(|| decode_varint(&mut rest).ok())?);
+        ends.enumerate()
+            .filter(move |(partition, end)| *end > position(*partition))
+            .map(|(partition, _)| partition)
     }
 }
 

@@ -191,8 +191,7 @@ impl Context {
     }
 
     async fn report_start(&self, event: Message) {
-        let stored =
-            self.log.append(&self.shard.shard, &Message { after: self.log.confirmed(), ..event }, None).await;
+        let stored = self.log.append(&self.shard.shard, &event, None).await;
         // A full topic must not keep out the subscribers that could empty it.
         let _reported = stored.await.map_err(|error| self.shard.deps.report(self.shard.namespace(), error));
     }

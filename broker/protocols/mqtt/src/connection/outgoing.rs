@@ -1,9 +1,8 @@
 //! Sends a session's messages as fast as the client reads and acknowledges them.
 
 use super::context::Context;
-use crate::log::{LogError, RetainedPage, Stored};
+use crate::log::{LogError, Stored};
 use crate::message::Message;
-use crate::names::has_wildcard;
 use crate::packet::Ack;
 use crate::packet::encode::{self, Envelope, PublishEncoder};
 use crate::reason::Reason;
@@ -82,11 +81,12 @@ async fn provide(cx: &Context, encoder: &mut PublishEncoder, need: Need) -> Resu
         }
         // Empty pages need no send lock, so the scans keep up with a series of SUBSCRIBE packets.
         Need::Retained(mut scan) => loop {
-            let page = if has_wildcard(&scan.filter) || cx.log.partition_of(&scan.filter) == scan.partition {
-                cx.log.retained(scan.partition, &scan.filter, scan.after.as_deref()).await.map_err(report)?
-            } else {
-                RetainedPage { messages: Vec::new(), resume: None }
-            };
+            let routing = cx.log.routing().await.map_err(report)?;
+            if routing.generation != scan.generation {
+                return cx.with_flows(|session| session.scans.restart(routing.generation, &routing.starts));
+            }
+            let page = cx.log.retained(&routing, scan.partition, &scan.filter, scan.after.as_deref());
+            let page = page.await.map_err(report)?;
             let unread = cx.with_flows(|session| {
                 session.scans.fill(&scan, page);
                 session.scans.unread()
@@ -108,7 +108,20 @@ async fn provide(cx: &Context, encoder: &mut PublishEncoder, need: Need) -> Resu
 async fn read_again(cx: &Context, flight: &Flight) -> Result<Option<Arc<Stored>>, LogError> {
     let messages = match &flight.retained_topic {
         _ if flight.is_released => return Ok(None),
-        Some(topic) => cx.log.retained(flight.partition, topic, None).await?.messages,
+        Some(topic) => {
+            let routing = cx.log.routing().await?;
+            let partition = routing.partition_of(topic);
+            let is_same = |it: &Arc<Stored>| {
+                it.index == Stored::IMPORTED || (partition, it.index) == (flight.partition, flight.index)
+            };
+            return Ok(cx
+                .log
+                .retained(&routing, partition, topic, None)
+                .await?
+                .messages
+                .pop()
+                .filter(is_same));
+        }
         None => cx.shard.read(&cx.log, flight.partition, &[flight.index]).await?.messages,
     };
     Ok(messages.into_iter().find(|stored| stored.index == flight.index))

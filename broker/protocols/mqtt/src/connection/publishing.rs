@@ -6,7 +6,7 @@
 
 use super::confirms::{self, Confirm, Confirms, Publish};
 use super::context::Context;
-use crate::log::{Once, Settings, topic_of};
+use crate::log::{Once, Routing, Settings, topic_of};
 use crate::message::{Ends, Message};
 use crate::names::{DELAYED_PREFIX, is_broker_only, split_delay};
 use crate::packet::Version;
@@ -15,6 +15,7 @@ use crate::shard::{Publishing, Write};
 use crate::state::Will;
 use geminga_broker_gateway::session::QueueRate;
 use geminga_common::clock::Mono;
+use std::sync::Arc;
 
 /// A delayed message must fit into a row.
 const DELAYED_BYTES_MAX: usize = 512 << 10;
@@ -66,6 +67,7 @@ fn delay(cx: &Context, (secs, name): (u32, &str), message: &Message, once: Optio
 /// The partition of a connection's latest message, and the messages that it has followed.
 #[derive(Default)]
 pub(super) struct Order {
+    routing: Option<Arc<Routing>>,
     partition: Option<u32>,
     after: Ends,
     /// The publish rates, for delayed messages, and the time before which the next one must not be stored.
@@ -100,18 +102,31 @@ impl Order {
             cx.check_attached()?;
             return Ok(Confirm::Delaying(publish, delay(cx, parts?, &message, once)));
         }
+        let routing = match &mut self.routing {
+            Some(routing) if cx.log.is_current(routing) => routing,
+            outdated => {
+                if outdated.is_some() {
+                    confirms::barrier(confirms).await?;
+                }
+                let routing = Box::pin(cx.log.routing()).await?;
+                cx.check_attached()?;
+                self.partition = None;
+                self.after = routing.earlier();
+                outdated.insert(routing)
+            }
+        };
         if settings.is_ordered {
-            let partition = Some(cx.log.partition_of(&message.topic));
+            let partition = Some(routing.partition_of(&message.topic));
             if self.partition != partition {
                 if self.partition.is_some() {
                     confirms::barrier(confirms).await?;
                     cx.check_attached()?;
                 }
                 self.partition = partition;
-                self.after = cx.log.confirmed();
+                self.after = cx.log.confirmed(routing);
             }
-            message.after = self.after.clone();
         }
-        Ok(Confirm::Appending(publish, cx.log.append(&cx.shard.shard, &message, once).await))
+        message.after = self.after.clone();
+        Ok(Confirm::Appending(publish, cx.log.append_routed(routing, &cx.shard.shard, &message, once).await))
     }
 }

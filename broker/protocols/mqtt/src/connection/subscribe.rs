@@ -6,7 +6,7 @@ use crate::log::{EVENTS_PROPERTY, LogError};
 use crate::names::{SYSTEM_PREFIX, has_wildcard, is_valid_filter};
 use crate::packet::{Filter, Version, encode, split_shared};
 use crate::reason::Reason;
-use crate::shard::ends;
+use crate::shard::{self, Starts};
 use crate::state::{ShardState, Subscription};
 use bytestring::ByteString;
 use geminga_api::acls::Operation;
@@ -73,12 +73,12 @@ pub(super) async fn subscribe(
         filters.iter().map(|it| &*it.0).filter(|it| split_shared(it).is_none()).collect();
     // The ends are read first, because many applications send a request without waiting for SUBACK.
     let prepare = async {
-        let ends = ends(&cx.log, &unshared).await?;
+        let starts = shard::starts(&cx.log, &unshared).await?;
         for (filter, _) in filters {
             Box::pin(start_events(cx, filter)).await?;
         }
         Ok::<_, Reason>((
-            ends,
+            starts,
             if unshared.is_empty() { None } else { Some(cx.shard.follow(&cx.log).await?) },
         ))
     };
@@ -87,7 +87,8 @@ pub(super) async fn subscribe(
     let (mut starts, _following) = prepared.map_err(|_| Reason::Unavailable)??;
     if started.elapsed() > PREPARE_TIMEOUT {
         // Storage was so slow that the log may have dropped those messages before the shard held them.
-        let again = cx.shard.deps.core.storage_timer().timeout(PREPARE_TIMEOUT, ends(&cx.log, &unshared));
+        let again =
+            cx.shard.deps.core.storage_timer().timeout(PREPARE_TIMEOUT, shard::starts(&cx.log, &unshared));
         starts = again.await.map_err(|_| Reason::Unavailable)??;
     }
     let _sending = cx.send_lock.lock().await;
@@ -108,12 +109,7 @@ pub(super) async fn subscribe(
     Ok(())
 }
 
-async fn add(
-    cx: &Context,
-    (filter, options): &Filter,
-    id: u32,
-    ends: &[Option<u64>],
-) -> Result<Reason, Reason> {
+async fn add(cx: &Context, (filter, options): &Filter, id: u32, starts: &Starts) -> Result<Reason, Reason> {
     Reason::InvalidFilter.unless(is_valid(filter))?;
     cx.access.check_subscribe(filter)?;
     let is_shared = split_shared(filter).is_some();
@@ -128,7 +124,7 @@ async fn add(
         has_own_row: false,
     };
     let handling = if is_shared { RetainHandling::NoAtSubscribe } else { options.retain_handling };
-    let is_new = cx.shard.with(|state| insert(cx, state, subscription.clone(), ends, handling))?;
+    let is_new = cx.shard.with(|state| insert(cx, state, subscription.clone(), starts, handling))?;
     if is_shared
         && is_new
         && let Err(reason) = cx.memberships.join(&subscription).await
@@ -144,7 +140,7 @@ fn insert(
     cx: &Context,
     state: &mut ShardState,
     mut subscription: Subscription,
-    ends: &[Option<u64>],
+    starts: &Starts,
     handling: RetainHandling,
 ) -> Result<bool, Reason> {
     let session = state.sessions.attached(&cx.handle)?;
@@ -153,7 +149,8 @@ fn insert(
     subscription.has_own_row = session.subscriptions.is_large();
     let sends_retained =
         handling == RetainHandling::AtSubscribe || (handling == RetainHandling::AtSubscribeNew && is_new);
-    state.subscribe(&cx.handle, subscription, ends, sends_retained).map(|()| is_new)
+    let scanned_generation = sends_retained.then_some(starts.generation);
+    state.subscribe(&cx.handle, subscription, &starts.ends, scanned_generation).map(|()| is_new)
 }
 
 pub(super) async fn unsubscribe(cx: &Context, id: u16, filters: &[ByteString]) -> Result<(), Reason> {

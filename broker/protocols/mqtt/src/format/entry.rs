@@ -12,8 +12,9 @@ use prost::encoding::message as field;
 const VERSION: u8 = 1;
 const ITEMS_FIELD: u32 = 1;
 const ONCE_FIELD: u32 = 2;
-/// The most bytes that [`EntryBuilder::seal`] adds.
-const ONCE_BYTES_MAX: usize = 33;
+const GENERATION_FIELD: u32 = 3;
+/// The most bytes that [`EntryBuilder::in_generation`] and [`EntryBuilder::seal`] add.
+const TRAILER_BYTES_MAX: usize = 39;
 
 /// Identifies an append, so that repeating it stores nothing.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -82,6 +83,9 @@ pub(crate) struct Summary {
     pub(crate) message: ItemSummary,
     #[prost(message, required, tag = "2")]
     pub(crate) once: Once,
+    /// That of the routing which has chosen the entry's partition.
+    #[prost(uint32, tag = "3")]
+    pub(crate) generation: u32,
 }
 
 #[derive(prost::Message)]
@@ -154,10 +158,17 @@ impl EntryBuilder {
 
     pub(crate) fn of(message: &Message) -> Self {
         let item = Item::new(0, message.clone());
-        let mut bytes = Vec::with_capacity(1 + field::encoded_len(ITEMS_FIELD, &item) + ONCE_BYTES_MAX);
+        let mut bytes = Vec::with_capacity(1 + field::encoded_len(ITEMS_FIELD, &item) + TRAILER_BYTES_MAX);
         bytes.push(VERSION);
         field::encode(ITEMS_FIELD, &item, &mut bytes);
         Self(bytes)
+    }
+
+    pub(crate) fn in_generation(mut self, generation: u32) -> Self {
+        if generation > 0 {
+            prost::encoding::uint32::encode(GENERATION_FIELD, &generation, &mut self.0);
+        }
+        self
     }
 
     pub(super) fn push(&mut self, nth: u32, message: Message) {

@@ -3,7 +3,9 @@
 use super::layout::Layout;
 use super::owner::Partitions;
 use super::reader::Reader;
+use super::rerouting::Rerouting;
 use super::route::Route;
+use super::routing::{self, Routing, partition_of};
 use super::rules::{self, Rule};
 use super::settings::Settings;
 use super::types::{Batch, Floor, Hold, LogError, Receipt, RetainedPage, Stored};
@@ -11,18 +13,22 @@ use super::wire::Request;
 use super::writer::{Reserved, Writer};
 use crate::format::{EntryBuilder, Once};
 use crate::message::{Ends, Message};
-use crate::names::is_broker_only;
+use crate::names::{has_wildcard, is_broker_only};
 use futures::{FutureExt as _, TryFutureExt as _};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_auth::mqtt_filter::matches;
-use geminga_broker_catalog::Policies;
+use geminga_broker_catalog::{PartitionedTopicMetadata, Policies};
 use geminga_broker_gateway::state_table::Shard;
 use geminga_broker_gateway::{Core, Session};
 use geminga_broker_rules::quota::Arrival;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
 use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// The most indexes in one request.
@@ -55,8 +61,9 @@ impl Topic {
         !self.ended.is_cancelled()
     }
 
-    fn writer(&self, message: &Message) -> Arc<Writer> {
-        self.writers[self.layout.partition_of(&message.topic) as usize].clone()
+    /// A copy uses all partitions.
+    fn copy_writer(&self, message: &Message) -> Arc<Writer> {
+        self.writers[partition_of(&message.topic, self.layout.partitions) as usize].clone()
     }
 }
 
@@ -64,6 +71,8 @@ impl Topic {
 struct Copies {
     /// The source of `rules` and `settings`.
     policies: Option<Arc<Policies>>,
+    /// The source of the log's routing.
+    record: Option<Arc<PartitionedTopicMetadata>>,
     rules: Vec<Rule>,
     settings: Settings,
     topics: HashMap<TopicName, Topic>,
@@ -74,12 +83,16 @@ pub(crate) struct Log {
     local: Arc<Partitions>,
     topic: Topic,
     copies: RwLock<Copies>,
+    routing: watch::Sender<Arc<Routing>>,
+    /// That of `routing`, for a check without a lock.
+    generation: AtomicU32,
 }
 
 impl Log {
     pub(super) fn new(local: Arc<Partitions>, name: TopicName, layout: Layout) -> Self {
         let topic = Topic::new(&local, name, layout, local.core().tasks().token().child_token());
-        Self { local, topic, copies: RwLock::default() }
+        let routing = watch::Sender::new(Arc::new(Routing::first(layout.partitions)));
+        Self { local, topic, copies: RwLock::default(), routing, generation: AtomicU32::new(0) }
     }
 
     /// Applies changes of the metadata. Returns `false` if the log has been deleted.
@@ -94,7 +107,54 @@ impl Log {
         }
         copies.settings = copies.policies.as_ref().map(|it| Settings::new(it)).unwrap_or_default();
         copies.topics.retain(|_, topic| topic.check_exists(core));
+        if let Some(record) = core.catalog().partitioned(&self.topic.name)
+            && copies.record.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &record))
+        {
+            let routing = Routing::of(&record.properties, self.partitions());
+            self.generation.store(routing.generation, Relaxed);
+            self.routing.send_replace(Arc::new(routing));
+            copies.record = Some(record);
+        }
         self.topic.check_exists(core)
+    }
+
+    /// The number of active partitions that an administrator wants instead of the current one.
+    fn requested_change(&self, current: &Routing) -> Option<u32> {
+        let requested =
+            self.copies.read().policies.as_deref().and_then(routing::requested)?.min(self.partitions());
+        (requested != current.active && self.local.core().has_level(Level::MQTT_ROUTING)).then_some(requested)
+    }
+
+    pub(super) fn needs_rerouting(&self) -> bool {
+        let current = self.routing.borrow().clone();
+        current.is_changing || self.requested_change(&current).is_some()
+    }
+
+    /// Begins or finishes a change of the routing, if this broker owns the first partition.
+    pub(super) async fn reroute(&self) -> Result<(), LogError> {
+        if !self.reader(0)?.is_local().await? {
+            return Ok(());
+        }
+        let current = &*self.routing.borrow().clone();
+        let namespaces = self.local.core().catalog();
+        let change = Rerouting { namespaces, topic: &self.topic.name, readers: &self.topic.readers, current };
+        match self.requested_change(current) {
+            _ if current.is_changing => change.finish().await,
+            Some(active) => change.begin(active).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits while the routing changes.
+    pub(crate) async fn routing(&self) -> Result<Arc<Routing>, LogError> {
+        let mut routing = self.routing.subscribe();
+        let settled = self.topic.ended.run_until_cancelled(routing.wait_for(|it| !it.is_changing)).await;
+        let settled = settled.and_then(Result::ok).map(|it| it.clone());
+        settled.ok_or_else(|| self.topic.readers[0].end_reason())
+    }
+
+    pub(crate) fn is_current(&self, routing: &Routing) -> bool {
+        self.generation.load(Relaxed) == routing.generation
     }
 
     pub(super) fn has_appends(&self) -> bool {
@@ -120,24 +180,40 @@ impl Log {
         self.topic.layout.partitions
     }
 
-    pub(crate) fn partition_of(&self, name: &str) -> u32 {
-        self.topic.layout.partition_of(name)
-    }
-
     pub(crate) fn settings(&self) -> Settings {
         self.copies.read().settings
     }
 
-    /// The messages that this broker has confirmed so far. One partition has its order without them.
-    pub(crate) fn confirmed(&self) -> Ends {
-        Ends::new(self.topic.writers.iter().filter(|_| self.partitions() > 1).map(|it| it.confirmed()))
+    /// The messages of earlier generations, and those that this broker has confirmed so far. One partition has its order
+    /// without the latter.
+    pub(crate) fn confirmed(&self, routing: &Routing) -> Ends {
+        if routing.active == 1 {
+            return routing.earlier();
+        }
+        let starts = routing.starts.iter().copied().chain(std::iter::repeat(0));
+        Ends::new(self.topic.writers.iter().zip(starts).map(|(writer, start)| writer.confirmed().max(start)))
     }
 
     /// Waits for room, then queues a message. Messages of one topic name are stored in the order in which they were
     /// queued. Each call stores its message once; all calls with the same `once` together store one.
     /// If the publisher's `shard` ends first, the message may or may not be stored.
+    ///
+    /// The message must follow at least [`Routing::earlier`]. It can fail if `routing` has been replaced.
+    pub(crate) async fn append_routed(
+        &self,
+        routing: &Routing,
+        shard: &Arc<Shard>,
+        message: &Message,
+        once: Option<Once>,
+    ) -> Receipt {
+        self.try_append(routing, Some(shard), message, once, Arrival::New)
+            .await
+            .unwrap_or_else(Receipt::failed)
+    }
+
+    /// Like [`Self::append_routed`], for a message that follows all that this broker has confirmed.
     pub(crate) async fn append(&self, shard: &Arc<Shard>, message: &Message, once: Option<Once>) -> Receipt {
-        self.try_append(Some(shard), message, once, Arrival::New).await.unwrap_or_else(Receipt::failed)
+        self.append_last(Some(shard), message, once, Arrival::New).await.unwrap_or_else(Receipt::failed)
     }
 
     /// Like [`Self::append`], for a delayed message that is due.
@@ -147,16 +223,29 @@ impl Log {
         message: &Message,
         once: Option<Once>,
     ) -> Receipt {
-        self.try_append(Some(shard), message, once, Arrival::Moved).await.unwrap_or_else(Receipt::failed)
+        self.append_last(Some(shard), message, once, Arrival::Moved).await.unwrap_or_else(Receipt::failed)
     }
 
-    /// Like [`Self::append`], for a message from AMQP or from an administrator.
+    /// Like [`Self::append`], for a message from AMQP or from an administrator. It follows only earlier generations.
     pub(super) async fn append_bridged(&self, message: &Message, arrival: Arrival) -> Receipt {
-        self.try_append(None, message, None, arrival).await.unwrap_or_else(Receipt::failed)
+        self.append_last(None, message, None, arrival).await.unwrap_or_else(Receipt::failed)
+    }
+
+    async fn append_last(
+        &self,
+        shard: Option<&Arc<Shard>>,
+        message: &Message,
+        once: Option<Once>,
+        arrival: Arrival,
+    ) -> Result<Receipt, LogError> {
+        let routing = self.routing().await?;
+        let after = if shard.is_some() { self.confirmed(&routing) } else { routing.earlier() };
+        self.try_append(&routing, shard, &Message { after, ..message.clone() }, once, arrival).await
     }
 
     async fn try_append(
         &self,
+        routing: &Routing,
         shard: Option<&Arc<Shard>>,
         message: &Message,
         once: Option<Once>,
@@ -174,8 +263,9 @@ impl Log {
         for target in targets {
             copies.push(Box::pin(self.reserve_copy(target, message)).await?);
         }
-        let original =
-            self.topic.writer(message).reserve(EntryBuilder::of(message)).await.append(shard, once, arrival);
+        let writer = self.topic.writers[routing.partition_of(&message.topic) as usize].clone();
+        let entry = EntryBuilder::of(message).in_generation(routing.generation);
+        let original = writer.reserve(entry).await.append(shard, once, arrival);
         let stored = |copy: Reserved| {
             copy.append(shard, once, arrival).map(|it| it.unwrap_or(Err(LogError::Unavailable))).boxed()
         };
@@ -192,13 +282,13 @@ impl Log {
     }
 
     async fn reserve_copy(&self, target: TopicName, message: &Message) -> Result<Reserved, LogError> {
-        let known = self.copies.read().topics.get(&target).map(|topic| topic.writer(message));
+        let known = self.copies.read().topics.get(&target).map(|topic| topic.copy_writer(message));
         let writer = match known {
             Some(writer) => writer,
             None => {
                 let layout = self.local.find_or_create(&target).await?;
                 let topic = Topic::new(&self.local, target.clone(), layout, self.topic.ended.child_token());
-                self.copies.write().topics.entry(target).or_insert(topic).writer(message)
+                self.copies.write().topics.entry(target).or_insert(topic).copy_writer(message)
             }
         };
         Ok(writer.reserve(EntryBuilder::of(message)).await)
@@ -270,12 +360,17 @@ impl Log {
     /// The next retained messages that match a filter. Their entries may have been trimmed from the log.
     pub(crate) async fn retained(
         &self,
+        routing: &Routing,
         partition: u32,
         filter: &str,
         after: Option<&str>,
     ) -> Result<RetainedPage, LogError> {
+        if partition >= routing.active || (!has_wildcard(filter) && routing.partition_of(filter) != partition)
+        {
+            return Ok(RetainedPage { messages: Vec::new(), resume: None });
+        }
         let request = Request::Retained { filter: filter.to_owned(), after: after.map(str::to_owned) };
-        let response = self.reader(partition)?.ask(request).await?;
+        let response = self.reader(partition)?.ask(request).await?.of_generation(routing.generation)?;
         let messages = self.without_forgeries(response.messages(|_| true));
         Ok(RetainedPage { messages, resume: response.resume.map(Into::into) })
     }

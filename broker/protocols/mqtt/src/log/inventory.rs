@@ -2,6 +2,7 @@
 
 use super::handle::Log;
 use super::registry::MessageLogs;
+use super::routing::Routing;
 use super::types::{LogError, Stored};
 use crate::message::Message;
 use crate::names::{is_valid_filter, is_valid_name, literal_prefix};
@@ -55,12 +56,14 @@ async fn find(log: &Log, name: &str) -> Result<Option<Arc<Stored>>, LogError> {
     if !is_valid_name(name) {
         return Ok(None);
     }
-    Ok(log.retained(log.partition_of(name), name, None).await?.messages.pop())
+    let routing = log.routing().await?;
+    Ok(log.retained(&routing, routing.partition_of(name), name, None).await?.messages.pop())
 }
 
 /// The first matches of a partition after `page.from`.
 async fn following(
     log: &Log,
+    routing: &Routing,
     partition: u32,
     filter: &str,
     page: &Page,
@@ -69,7 +72,7 @@ async fn following(
     let mut after = Some(page.from.clone()).filter(|from| **from >= *literal_prefix(filter));
     let mut found = Vec::new();
     loop {
-        let part = log.retained(partition, filter, after.as_deref()).await?;
+        let part = log.retained(routing, partition, filter, after.as_deref()).await?;
         found.extend(part.messages.iter().take(page.limit - found.len()).map(describe));
         after = part.resume.map(|name| name.to_string());
         if after.is_none() || found.len() >= page.limit {
@@ -88,8 +91,10 @@ impl Source<RetainedMessage> for MessageLogs {
                 )));
             }
             let Some(log) = self.existing(namespace).await? else { return Ok(Vec::new()) };
+            let routing = log.routing().await?;
             let parts =
-                try_join_all((0..log.partitions()).map(|it| following(&log, it, filter, &page))).await?;
+                (0..routing.active).map(|partition| following(&log, &routing, partition, filter, &page));
+            let parts = try_join_all(parts).await?;
             let first = find(&log, &page.from).await?.filter(|_| matches(filter, &page.from));
             let mut all: Vec<_> = first.iter().map(describe).chain(parts.into_iter().flatten()).collect();
             all.sort_by(|a, b| a.name.cmp(&b.name));

@@ -6,6 +6,7 @@
 //! | `types` | arguments, results and errors |
 //! | `registry` | the logs that this broker has open |
 //! | `layout` | a log's topic and partition count, and its creation |
+//! | `routing`, `rerouting` | the partitions that take new messages; a change of their number |
 //! | `handle`, `rules` | the operations on one log; the rules that copy messages to other topics |
 //! | `settings`, `bridge` | the namespace's properties; messages from AMQP |
 //! | `inventory` | retained messages for administrators |
@@ -20,7 +21,9 @@ mod layout;
 mod owner;
 mod reader;
 mod registry;
+mod rerouting;
 mod route;
+mod routing;
 mod rules;
 mod settings;
 #[cfg(test)]
@@ -33,5 +36,6 @@ pub(crate) use crate::format::Once;
 pub(crate) use handle::Log;
 pub(crate) use layout::topic_of;
 pub(crate) use registry::MessageLogs;
+pub(crate) use routing::Routing;
 pub(crate) use settings::{EVENTS_PROPERTY, Settings};
 pub(crate) use types::*;

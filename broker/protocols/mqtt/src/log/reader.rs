@@ -53,6 +53,16 @@ impl Reader {
         self.idle.lock().clear();
     }
 
+    pub(super) fn end_reason(&self) -> LogError {
+        self.route.end_reason()
+    }
+
+    /// Whether this broker owns the partition. It gets an owner if it has none.
+    pub(super) async fn is_local(&self) -> Result<bool, LogError> {
+        let (session, key) = self.route.session_and_key();
+        Ok(session.remote_owner(&key).await?.is_none())
+    }
+
     pub(super) async fn ask(&self, request: Request) -> Result<Response, LogError> {
         let _turn = self.requests.acquire().await;
         // The type is erased, because a connection's future would exceed the compiler's recursion limit.

@@ -3,7 +3,9 @@
 use super::handle::Log;
 use super::layout::{Layout, TOPIC, topic_of};
 use super::owner::{Partitions, serve};
+use super::routing::requested;
 use super::types::LogError;
+use futures::FutureExt as _;
 use geminga_api::inventory::RetainedMessage;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::{Changes, Scope};
@@ -12,11 +14,14 @@ use geminga_broker_gateway::table::ShardId;
 use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause between the steps of a change of the routing, and between the checks that its broker is still there.
+const REROUTING_INTERVAL: Duration = Duration::from_millis(100);
+const REROUTING_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct MessageLogs {
     pub(super) core: Arc<Core>,
@@ -24,6 +29,8 @@ pub(crate) struct MessageLogs {
     logs: Mutex<HashMap<NamespaceName, Arc<Log>>>,
     /// Held while a log is opened, so that many new clients cause one write of metadata.
     opening: tokio::sync::Mutex<()>,
+    /// The namespaces that have a task for a change of their routing.
+    rerouted: Mutex<HashSet<NamespaceName>>,
 }
 
 impl MessageLogs {
@@ -36,6 +43,7 @@ impl MessageLogs {
             local,
             logs: Default::default(),
             opening: Default::default(),
+            rerouted: Default::default(),
         });
         core.bridge().register(Kind::Mqtt, Arc::<Self>::downgrade(&this));
         core.inventory().register::<RetainedMessage>(Arc::<Self>::downgrade(&this));
@@ -57,9 +65,13 @@ impl MessageLogs {
 
     /// Like [`Self::open`], but `None` if the namespace has no log.
     pub(crate) async fn existing(&self, namespace: &NamespaceName) -> Result<Option<Arc<Log>>, LogError> {
+        Ok(self.open_existing(namespace))
+    }
+
+    fn open_existing(&self, namespace: &NamespaceName) -> Option<Arc<Log>> {
         let topic = topic_of(namespace);
         let layout = Layout::find(self.core.catalog(), &topic);
-        Ok(self.find(namespace).or_else(|| self.insert(topic, layout?)))
+        self.find(namespace).or_else(|| self.insert(topic, layout?))
     }
 
     fn insert(&self, topic: TopicName, layout: Layout) -> Option<Arc<Log>> {
@@ -118,8 +130,12 @@ impl MessageLogs {
             }
             for namespace in changes.take() {
                 let topic = topic_of(&namespace);
-                if let Some(layout) = Layout::find(self.core.catalog(), &topic) {
+                if let Some((layout, routing)) = Layout::with_routing(self.core.catalog(), &topic) {
                     layout.partition_ids(&topic).for_each(|id| self.local.watch(id.topic, 0));
+                    let requested = self.core.catalog().policies(&namespace).and_then(|it| requested(&it));
+                    if routing.is_changing || requested.is_some_and(|count| count != routing.active) {
+                        self.start_rerouting(namespace.clone());
+                    }
                 }
                 let mut logs = self.logs.lock();
                 if logs.get(&namespace).is_some_and(|log| !log.refresh()) {
@@ -127,6 +143,35 @@ impl MessageLogs {
                 }
             }
         }
+    }
+
+    fn start_rerouting(self: &Arc<Self>, namespace: NamespaceName) {
+        if self.rerouted.lock().insert(namespace.clone()) {
+            let this = self.clone();
+            self.core.tasks().spawn("change of MQTT partitions", OnFailure::Log, async move {
+                this.core.tasks().token().run_until_cancelled(this.reroute(&namespace).boxed()).await;
+            });
+        }
+    }
+
+    async fn reroute(&self, namespace: &NamespaceName) {
+        while let Some(log) = self.log_to_reroute(namespace) {
+            if let Err(error) = log.reroute().await {
+                tracing::warn!(%namespace, %error, "cannot change the number of active MQTT partitions; retrying");
+                tokio::time::sleep(REROUTING_RETRY).await;
+            }
+            tokio::time::sleep(REROUTING_INTERVAL).await;
+        }
+    }
+
+    /// After `None`, a later change starts a new task.
+    fn log_to_reroute(&self, namespace: &NamespaceName) -> Option<Arc<Log>> {
+        let mut rerouted = self.rerouted.lock();
+        let next = self.open_existing(namespace).filter(|log| log.needs_rerouting());
+        if next.is_none() {
+            rerouted.remove(namespace);
+        }
+        next
     }
 
     /// Closes the unused logs, and frees the idle memory of the others.

@@ -33,11 +33,15 @@ struct Fixture {
 impl Fixture {
     /// The log has one partition.
     async fn start() -> Self {
+        Self::with_partitions(1).await
+    }
+
+    async fn with_partitions(count: u32) -> Self {
         let cluster = TestCluster::new(1);
         let plugins = Plugins { formats: EntryFormats(vec![Arc::new(MqttFormat)]), ..Plugins::default() };
         let broker =
             TestNode::new(Node::start(Config::default(), cluster.deps().await, plugins).await.unwrap());
-        broker.admin.namespaces().create_partitioned(&topic("mqtt"), 1, [].into()).await.unwrap();
+        broker.admin.namespaces().create_partitioned(&topic("mqtt"), count, [].into()).await.unwrap();
         let logs = MessageLogs::start(&broker.core);
         let log = logs.open(&NamespaceName::public_default()).await.unwrap();
         assert_eq!(log.end(0).await, Ok(0));
@@ -59,6 +63,24 @@ impl Fixture {
 
     async fn reopen(&self) -> Arc<Log> {
         self.logs.open(&NamespaceName::public_default()).await.unwrap()
+    }
+
+    async fn retained(&self, filter: &str) -> Vec<Bytes> {
+        let routing = self.log.routing().await.unwrap();
+        let mut all = Vec::new();
+        for partition in 0..self.log.partitions() {
+            all.extend(payloads(
+                &self.log.retained(&routing, partition, filter, None).await.unwrap().messages,
+            ));
+        }
+        all.sort();
+        all
+    }
+
+    async fn await_generation(&self, generation: u32) {
+        while self.log.routing().await.unwrap().generation != generation {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
     }
 
     async fn read_all(&self) -> Vec<Bytes> {
@@ -115,7 +137,7 @@ async fn sequences_and_retained_messages_survive_crashes() {
         it.partition().await.abandon().await;
     }
     assert_eq!(it.read_all().await, ["old", "new", "b", ""]);
-    assert_eq!(payloads(&it.log.retained(0, "#", None).await.unwrap().messages), ["new"]);
+    assert_eq!(it.retained("#").await, ["new"]);
 }
 
 #[tokio::test]
@@ -147,7 +169,42 @@ async fn the_partition_count_is_fixed_until_the_topic_is_deleted() {
     assert!(!it.logs.exists(&NamespaceName::public_default()));
     let log = it.reopen().await;
     assert!(log.id() != it.log.id() && log.partitions() == 4);
-    assert_eq!(log.partition_of("hello"), 0x248b_fa47 % 4);
+    assert_eq!(*log.routing().await.unwrap(), Routing::first(1));
+}
+
+#[tokio::test]
+async fn a_change_of_the_routing_keeps_sequences_and_is_repeated_after_a_rollback() {
+    let it = Fixture::with_partitions(4).await;
+    let names = ["$a", "b", "c", "d", "e", "f"];
+    let publish_all = async |payload: &'static str| {
+        for (sequence, name) in (0..).zip(names) {
+            let message = Message { retain: true, ..it.message(name, payload) };
+            let once = Some(Once { producer: 7, sequence, settled: 0 });
+            it.log.append(&it.shard, &message, once).await.await.unwrap();
+        }
+    };
+    publish_all("first").await;
+    let old = it.log.routing().await.unwrap();
+    let request = [("mqtt.active-partitions".to_owned(), "1".to_owned())];
+    it.broker.set_policies(|policies| policies.properties = request.clone().into()).await;
+    it.await_generation(1).await;
+    publish_all("repeated").await;
+    assert_eq!([it.retained("#").await.len(), it.retained("$a").await.len()], [5, 1]);
+    assert!(it.read_all().await.iter().all(|payload| payload == "first"));
+    let late = it.log.append_routed(&old, &it.shard, &it.message("b", "late"), None).await;
+    assert_eq!(late.await, Err(LogError::Unavailable));
+
+    it.broker.set_policies(|policies| policies.properties.clear()).await;
+    let namespaces = it.broker.admin.namespaces();
+    namespaces
+        .change_partitioned_properties(&topic("mqtt"), |all| drop(all.remove("mqtt.routing")))
+        .await
+        .unwrap();
+    assert_eq!(it.reopen().await.routing().await.unwrap().generation, 0);
+    it.partition().await.abandon().await;
+    it.log.end(0).await.unwrap();
+    it.await_generation(1).await;
+    assert_eq!(it.retained("#").await, ["first"; 5]);
 }
 
 #[tokio::test]
@@ -178,7 +235,7 @@ async fn a_retained_message_is_not_trimmed_before_its_checkpoint() {
         it.partition().await.unload().await;
         it.partition().await.admin(AdminRequest::Truncate).await.unwrap();
     }
-    assert_eq!(payloads(&it.log.retained(0, "a", None).await.unwrap().messages), ["1"]);
+    assert_eq!(it.retained("a").await, ["1"]);
 }
 
 #[tokio::test]

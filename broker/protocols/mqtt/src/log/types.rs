@@ -18,7 +18,8 @@ pub(crate) enum LogError {
     /// The log must be opened again.
     #[error("the topic or its namespace does not exist")]
     Deleted,
-    /// An open log retries by itself, and returns this only when the broker stops or an append's shard has ended.
+    /// An open log retries by itself, and returns this only when the broker stops, an append's shard has ended, or the
+    /// routing has changed.
     #[error("the topic is not available; try again")]
     Unavailable,
     #[error("the message exceeds the size limit")]
@@ -72,6 +73,11 @@ impl From<NamespaceError> for LogError {
 pub(crate) struct Stored {
     pub(crate) index: u64,
     pub(crate) message: Message,
+}
+
+impl Stored {
+    /// The index of a retained message that has come from another partition. It precedes all messages of the generation.
+    pub(crate) const IMPORTED: u64 = u64::MAX;
 }
 
 /// The result of a read.

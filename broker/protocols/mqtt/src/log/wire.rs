@@ -2,7 +2,7 @@
 //! The owner closes the stream after an error that calls for a retry.
 
 use super::layout::PartitionId;
-use super::types::{Answer, Hold, Stored};
+use super::types::{Answer, Hold, LogError, Stored};
 use crate::format::decode_all;
 use bytes::Bytes;
 use geminga_broker_rpc::{Kind, Message, Opening, Prost, WithBody};
@@ -38,7 +38,13 @@ impl Opening for Queries {
     type Notice = Prost<Response>;
 }
 
-impl Message for Request {}
+impl Message for Request {
+    fn payloads(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
+        if let Self::Import { part, .. } = self {
+            visit(part);
+        }
+    }
+}
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Request {
@@ -58,6 +64,26 @@ pub(super) enum Request {
     Retained {
         filter: String,
         after: Option<String>,
+    },
+    /// This and the following are the steps of `rerouting`. The answer has the end.
+    Seal {
+        generation: u32,
+        active: u32,
+    },
+    ExportRetained {
+        after: Option<String>,
+    },
+    ExportProducers {
+        after: Option<u64>,
+    },
+    Import {
+        generation: u32,
+        /// An encoded [`Response`] with retained messages or producers.
+        #[serde(skip)]
+        part: Bytes,
+    },
+    Open {
+        generation: u32,
     },
 }
 
@@ -85,11 +111,22 @@ pub(super) struct Response {
     /// For a fetch without indexes, the average size of the messages from `next` on.
     #[prost(uint64, tag = "5")]
     pub(super) message_bytes: u64,
+    /// The partition's generation, for retained messages and the steps of `rerouting`.
+    #[prost(uint32, tag = "6")]
+    pub(super) generation: u32,
+    /// The rows of producers, each with its id as the index.
+    #[prost(message, repeated, tag = "7")]
+    pub(super) producers: Vec<IndexedEntry>,
 }
 
 impl Response {
     pub(super) fn at(next: u64) -> Self {
         Self { next, ..Self::default() }
+    }
+
+    /// Fails if the routing has changed.
+    pub(super) fn of_generation(self, generation: u32) -> Result<Self, LogError> {
+        if self.generation == generation { Ok(self) } else { Err(LogError::Unavailable) }
     }
 
     /// Decodes the messages whose index is wanted.

@@ -247,12 +247,22 @@ impl Coordinator {
     }
 }
 
-/// The end of each partition that one of the filters can match.
-pub(crate) async fn ends(log: &Log, filters: &[&str]) -> Result<Vec<Option<u64>>, LogError> {
+/// Where new subscriptions start.
+pub(crate) struct Starts {
+    /// The end of each partition that one of their filters can match.
+    pub(crate) ends: Vec<Option<u64>>,
+    /// That of the routing.
+    pub(crate) generation: u32,
+}
+
+pub(crate) async fn starts(log: &Log, filters: &[&str]) -> Result<Starts, LogError> {
+    let routing = &*log.routing().await?;
     let ends = (0..log.partitions()).map(|partition| async move {
-        let is_used =
-            filters.iter().any(|filter| has_wildcard(filter) || log.partition_of(filter) == partition);
-        if is_used { log.end(partition).await.map(Some) } else { Ok(None) }
+        // Under an earlier routing, a name may have been on any partition.
+        let may_match = |filter: &&str| {
+            routing.generation > 0 || has_wildcard(filter) || routing.partition_of(filter) == partition
+        };
+        if filters.iter().any(may_match) { log.end(partition).await.map(Some) } else { Ok(None) }
     });
-    try_join_all(ends).await
+    Ok(Starts { ends: try_join_all(ends).await?, generation: routing.generation })
 }

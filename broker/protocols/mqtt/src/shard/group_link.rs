@@ -1,7 +1,7 @@
 //! The stream between a connected member of a shared subscription and the shard of its group.
 //! The member sends the positions that it acknowledges. The consumer's window bounds both directions.
 
-use super::coordinator::{Coordinator, ends};
+use super::coordinator::{Coordinator, starts};
 use super::requests::shard_of;
 use super::service::Shards;
 use crate::log::Log;
@@ -89,7 +89,7 @@ impl<'a> Consumer<'a> {
             None => Reason::QuotaExceeded.unless(!shard.shard.is_full())?,
         }
         let _following = shard.follow(&log).await?;
-        let ends = ends(&log, &[split_shared(name).ok_or(Reason::InvalidFilter)?.1]).await?;
+        let ends = starts(&log, &[split_shared(name).ok_or(Reason::InvalidFilter)?.1]).await?.ends;
         let (signal, write) = shard.write(|state| state.join(name, &join.member, join.receive_max, &ends));
         let consumer = Self { shard, log, name, signal: signal? };
         write.durable().await.map(|()| consumer)

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `service` | loads shards and finds their owners |
 //! | `coordinator` | a loaded shard: its state, and the writing of its rows |
-//! | `tail` | reads and holds the log |
+//! | `tail`, `fronts` | reads and holds the log; the order between its partitions |
 //! | `parking` | copies queued messages out of the log |
 //! | `timers` | expiry, wills and periodic writes |
 //! | `idle` | decides whether a shard can leave memory |
@@ -16,6 +16,7 @@
 mod access;
 mod coordinator;
 mod deps;
+mod fronts;
 pub(crate) mod group_link;
 mod idle;
 mod parking;
@@ -26,7 +27,7 @@ mod tail;
 mod timers;
 
 pub(crate) use access::{Access, Publishing};
-pub(crate) use coordinator::{Coordinator, Write, ends};
+pub(crate) use coordinator::{Coordinator, Starts, Write, starts};
 pub(crate) use deps::Deps;
 pub(crate) use requests::shard_of;
 pub(crate) use service::Shards;

@@ -1,6 +1,7 @@
 //! Reads and holds the log for as long as a shard has subscribers.
 
 use super::coordinator::Coordinator;
+use super::fronts::{Fronts, behind};
 use super::parking;
 use crate::log::{Hold, Log, LogError, Stored};
 use crate::state::ShardState;
@@ -9,7 +10,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,8 +48,8 @@ async fn follow(shard: &Coordinator) -> Result<(), LogError> {
     let positions =
         shard.with(|state| state.is_bound().then(|| state.start_matching(ends))).ok_or(LogError::Deleted)?;
     shard.tail.send_modify(|status| status.log_id = Some(log.id()));
-    let positions = &watch::Sender::new(positions);
-    let readers = (0..log.partitions()).map(|partition| Box::pin(read(shard, log, partition, positions)));
+    let fronts = &Fronts::new(positions);
+    let readers = (0..log.partitions()).map(|partition| Box::pin(read(shard, log, partition, fronts)));
     tokio::select! {
         (error, ..) = select_all(readers) => return Err(error),
         Err(error) = parking::run(shard, log) => return Err(error),
@@ -61,30 +61,27 @@ async fn follow(shard: &Coordinator) -> Result<(), LogError> {
 }
 
 /// Matches the messages of a partition, each after those of other partitions that it follows.
-async fn read(
-    shard: &Coordinator,
-    log: &Log,
-    partition: u32,
-    positions: &watch::Sender<Vec<u64>>,
-) -> LogError {
+async fn read(shard: &Coordinator, log: &Log, partition: u32, fronts: &Fronts) -> LogError {
     let own = partition as usize;
-    let mut seen = positions.subscribe();
-    let mut from = seen.borrow()[own];
+    let mut from = fronts.positions.borrow()[own];
+    let mut unordered_below = 0;
     loop {
         match log.read(partition, from).await {
             Ok(batch) => {
                 let mut rest = &batch.messages[..];
                 while from < batch.next {
-                    let part = rest
-                        .split_off(..count_ready(rest, own, &seen.borrow_and_update()))
-                        .unwrap_or_default();
+                    let ready = count_ready(rest, own, &fronts.positions.borrow(), unordered_below);
+                    let part = rest.split_off(..ready).unwrap_or_default();
                     let next = rest.first().map_or(batch.next, |stored| stored.index);
-                    if std::mem::replace(&mut from, next) == next {
-                        let _sender_exists = seen.changed().await;
+                    if std::mem::replace(&mut from, next) == next
+                        && let Some(blocked) = rest.first()
+                    {
+                        let skipped = fronts.wait(log, own, &blocked.message.after).await;
+                        unordered_below = skipped.unwrap_or(unordered_below);
                         continue;
                     }
                     shard.with(|state| state.offer(partition, part, from));
-                    positions.send_modify(|all| all[own] = from);
+                    fronts.positions.send_modify(|all| all[own] = from);
                     tokio::task::yield_now().await;
                 }
             }
@@ -97,10 +94,11 @@ async fn read(
     }
 }
 
-fn count_ready(messages: &[Arc<Stored>], own: usize, positions: &[u64]) -> usize {
-    let position =
-        |partition: usize| positions.get(partition).copied().filter(|_| partition != own).unwrap_or(u64::MAX);
-    messages.iter().take(MATCH_BATCH).take_while(|it| it.message.after.are_reached(position)).count()
+fn count_ready(messages: &[Arc<Stored>], own: usize, positions: &[u64], unordered_below: u64) -> usize {
+    let is_ready = |stored: &&Arc<Stored>| {
+        stored.index < unordered_below || behind(&stored.message.after, own, positions).next().is_none()
+    };
+    messages.iter().take(MATCH_BATCH).take_while(is_ready).count()
 }
 
 /// Writes checkpoints and raises the holds behind them. Returns when the shard no longer needs the log.

@@ -99,7 +99,7 @@ async fn publish(shard: &Coordinator, will: &Will) -> Result<(), Reason> {
     }
     let log = deps.logs.existing(namespace).await?.ok_or(Reason::Refused)?;
     shard.adopt(&log);
-    let message = Message { time_ms: deps.now_ms(), after: log.confirmed(), ..message };
+    let message = Message { time_ms: deps.now_ms(), ..message };
     Reason::Refused.unless(shard.with(|state| state.wills.is_wanted(will)))?;
     let once = Some(Once { producer: will.id, sequence: 0, settled: 0 });
     let receipt = match will.sequence {

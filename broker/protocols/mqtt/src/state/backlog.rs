@@ -91,6 +91,20 @@ pub(super) struct Backlog {
     pub(super) is_full: bool,
 }
 
+/// The run whose first message is loaded next. `heads` has the first index of each partition that may still be loaded.
+fn next_run(runs: &[Run], heads: &[u64]) -> Option<usize> {
+    let fronts =
+        || runs.iter().enumerate().filter_map(|(nth, run)| Some((nth, &run.matches.front()?.stored.message)));
+    let head = |partition: usize| heads.get(partition).copied().unwrap_or(u64::MAX);
+    let ready = fronts().filter(|(_, message)| message.after.unreached(head).next().is_none());
+    // Only in a restored log can all messages wait for each other. `shard::fronts` has the reason.
+    let break_cycle = || {
+        let is_cycle = fronts().count() == heads.iter().filter(|head| **head != u64::MAX).count();
+        fronts().filter(|_| is_cycle).min_by_key(|(_, message)| message.time_ms)
+    };
+    ready.min_by_key(|(_, message)| message.time_ms).or_else(break_cycle).map(|(nth, _)| nth)
+}
+
 impl Backlog {
     fn partition(&mut self, partition: u32) -> &mut Partition {
         let at = partition as usize;
@@ -267,14 +281,8 @@ impl Backlog {
         let mut heads: Vec<_> =
             self.partitions.iter().map(|it| it.first_unloaded().unwrap_or(u64::MAX)).collect();
         runs.iter().for_each(|run| heads[run.number as usize] = self.head(run));
-        loop {
-            let ready = runs.iter_mut().filter_map(|run| {
-                let next = &run.matches.front()?.stored.message;
-                let is_ready =
-                    next.after.are_reached(|partition| heads.get(partition).copied().unwrap_or(u64::MAX));
-                is_ready.then_some(next.time_ms).zip(Some(run))
-            });
-            let Some((_, run)) = ready.min_by_key(|(time_ms, _)| *time_ms) else { break };
+        while let Some(next) = next_run(&runs, &heads) {
+            let run = &mut runs[next];
             let Some(message) = run.matches.pop_front() else { break };
             heads[run.number as usize] = self.head(run);
             let partition = self.partition(run.number);

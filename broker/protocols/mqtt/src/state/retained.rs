@@ -14,16 +14,29 @@ pub(crate) struct Scans {
     resume: Option<String>,
 }
 
-/// The first partition from `start` on that can have messages.
-fn next_partition(below: &[u64], start: u32) -> Option<u32> {
-    (start..below.len() as u32).find(|partition| index_of(below, *partition) > 0)
+/// The first partition from `start` on that can have messages. After a change of the routing, even an empty one can.
+fn next_partition(scan: &Scan, start: u32) -> Option<u32> {
+    (start..scan.below.len() as u32)
+        .find(|partition| scan.generation > 0 || index_of(&scan.below, *partition) > 0)
 }
 
 impl Scans {
-    pub(super) fn start(&mut self, filter: &str, below: Vec<u64>) {
-        if let Some(partition) = next_partition(&below, 0) {
-            self.queue.push_back(Scan { filter: filter.to_owned(), below, partition, after: None });
+    pub(super) fn start(&mut self, filter: &str, below: Vec<u64>, generation: u32) {
+        let scan = Scan { filter: filter.to_owned(), below, partition: 0, after: None, generation };
+        if let Some(partition) = next_partition(&scan, 0) {
+            self.queue.push_back(Scan { partition, ..scan });
         }
+    }
+
+    /// Starts the first scan again if it is from another routing, because names may have moved to partitions that it
+    /// has passed.
+    pub(crate) fn restart(&mut self, generation: u32, starts: &[u64]) {
+        let Some(scan) = self.queue.front_mut().filter(|scan| scan.generation != generation) else { return };
+        scan.below.iter_mut().zip(starts).for_each(|(below, start)| *below = (*below).max(*start));
+        scan.generation = generation;
+        scan.partition = 0;
+        scan.after = None;
+        self.page = VecDeque::new();
     }
 
     pub(super) fn cancel(&mut self, filter: &str) {
@@ -42,7 +55,8 @@ impl Scans {
     pub(crate) fn fill(&mut self, scan: &Scan, page: RetainedPage) {
         if self.queue.front() == Some(scan) {
             let below = index_of(&scan.below, scan.partition);
-            self.page = page.messages.into_iter().filter(|stored| stored.index < below).collect();
+            let is_earlier = |stored: &Arc<Stored>| stored.index < below || stored.index == Stored::IMPORTED;
+            self.page = page.messages.into_iter().filter(is_earlier).collect();
             self.resume = page.resume.map(|name| name.to_string());
             if self.page.is_empty() {
                 self.advance();
@@ -69,7 +83,7 @@ impl Scans {
         scan.after = self.resume.take();
         self.page = VecDeque::new();
         if scan.after.is_none() {
-            match next_partition(&scan.below, scan.partition + 1) {
+            match next_partition(scan, scan.partition + 1) {
                 Some(partition) => scan.partition = partition,
                 None => drop(self.queue.pop_front()),
             }

@@ -160,6 +160,9 @@ pub(crate) struct Scan {
     /// The last topic name that was handled in `partition`.
     #[prost(string, optional, tag = "4")]
     pub(crate) after: Option<String>,
+    /// That of the routing under which the scan began.
+    #[prost(uint32, tag = "5")]
+    pub(crate) generation: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

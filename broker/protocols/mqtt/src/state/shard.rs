@@ -164,13 +164,14 @@ impl ShardState {
     }
 
     /// Adds or replaces a subscription; [`Self::save_session`] must follow. A new subscription starts at `ends`, the
-    /// end of the log when SUBSCRIBE arrived, even if the shard has matched further since.
+    /// end of the log when SUBSCRIBE arrived, even if the shard has matched further since. It gets retained messages if
+    /// `scanned_generation` names the routing of that time.
     pub(crate) fn subscribe(
         &mut self,
         handle: &Handle,
         mut new: Subscription,
         ends: &[Option<u64>],
-        sends_retained: bool,
+        scanned_generation: Option<u32>,
     ) -> Result<(), Reason> {
         new.from = self.start_after(ends);
         let session = self.sessions.attached(handle)?;
@@ -179,7 +180,7 @@ impl ShardState {
             new.from = old.from.clone();
             new.token = old.token;
             new.has_own_row = old.has_own_row;
-            if sends_retained {
+            if scanned_generation.is_some() {
                 session.scans.cancel(&new.filter);
             }
         } else {
@@ -193,8 +194,8 @@ impl ShardState {
             }
             new.from.clone_from(&below);
         }
-        if sends_retained {
-            session.scans.start(&new.filter, below);
+        if let Some(generation) = scanned_generation {
+            session.scans.start(&new.filter, below, generation);
         }
         session.subscriptions.unsaved.extend(new.has_own_row.then(|| new.filter.clone()));
         self.sessions.subscribe(handle.key, new);

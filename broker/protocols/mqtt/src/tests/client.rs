@@ -1,13 +1,16 @@
 //! A server with the roles of [`secure_node`], and a scripted client of version 5.
 
 use crate::{MqttFormat, MqttServer};
-use bytes::BytesMut;
-use geminga_broker_gateway::Core;
+use bytes::{Bytes, BytesMut};
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_gateway::{Core, NewBatch, Session};
 use geminga_broker_node::testing::auth::secure_node;
 use geminga_broker_node::testing::{Plugins, TestCluster};
+use geminga_broker_rules::Reply;
 use geminga_broker_rules::format::EntryFormats;
+use geminga_broker_rules::quota::Arrival;
 use geminga_common::connections::ConnectionLimiter;
-use geminga_common::names::NamespaceName;
+use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::tasks::OnFailure;
 use geminga_common::tls::Stream;
 use rmqtt_codec::types::Publish;
@@ -79,6 +82,25 @@ impl Broker {
             0 => Ok(client),
             code => Err(code),
         }
+    }
+
+    /// Stores an entry of MQTT's format, without a client.
+    pub(super) async fn append_entry(&self, topic: &str, entry: Bytes) {
+        let topic = TopicName::parse(&format!("persistent://own/ns/{topic}")).unwrap();
+        let session = Session::internal(&self.core, topic.namespace());
+        let log = session.open_indexed_log(&topic, self.core.client("test", "test")).await.unwrap();
+        let batch = NewBatch {
+            kind: Kind::Mqtt,
+            payload: entry.into(),
+            messages: 1,
+            max_time_ms: 0,
+            sequence: None,
+            is_transactional: false,
+        };
+        let (reply, stored) = Reply::channel();
+        let appender = log.appender(Arrival::New).await.unwrap();
+        appender.append(batch, reply).await;
+        assert!(matches!(stored.await, Ok(Ok(_))));
     }
 
     pub(super) async fn connect(&self, client_id: &str) -> Client {

@@ -162,3 +162,16 @@ async fn websocket_frames_need_not_align_with_packets() {
     socket.send(Message::text("x")).await.unwrap();
     assert_eq!(socket.next().await.unwrap().unwrap(), Message::binary(vec![0xE0, 1, 0x81]));
 }
+
+#[tokio::test]
+async fn a_message_is_delivered_even_if_a_restore_has_lost_those_that_it_follows() {
+    let broker = Broker::start().await;
+    let mut client = broker.connect("s").await;
+    assert_eq!(client.subscribe("#", 0).await, 0);
+    let after = crate::message::Ends::new([0, 50].into_iter());
+    let orphan =
+        crate::message::Message { topic: "a".into(), payload: "1".into(), after, ..Default::default() };
+    broker.append_entry("mqtt-partition-0", crate::format::encode(&orphan)).await;
+    assert_eq!(client.publish(message("a", 1, "2")).await, 0);
+    assert_eq!([client.receive().await.payload, client.receive().await.payload], ["1", "2"]);
+}

@@ -7,8 +7,9 @@
 //! | `partitions`, `partition` | the loaded partitions; the recovery, checkpoints and requests of one |
 //! | `reads` | reads of the log |
 //! | `state` | the state of a partition and its stored form, without I/O |
-//! | `producers`, `retained` | its parts: the sequences that are stored, and the retained messages |
+//! | `producers`, `retained`, `generation` | its parts: the sequences that are stored, the retained messages, and its routing |
 
+mod generation;
 mod intake;
 mod partition;
 mod partitions;

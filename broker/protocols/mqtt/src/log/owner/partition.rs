@@ -3,7 +3,7 @@
 use super::reads::{Reads, query};
 use super::state::State;
 use crate::format::Summary;
-use crate::log::layout::TOPIC;
+use crate::log::layout::{Layout, TOPIC};
 use crate::log::wire::{Request, Response};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::Changes;
@@ -17,6 +17,7 @@ use geminga_common::clock::{Clock, Mono};
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use parking_lot::Mutex;
+use prost::Message as _;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,9 @@ pub(super) struct Partition {
     clock: Arc<dyn Clock>,
     /// The target of a copy rule has no retained messages, and no hold that would outlast the rule.
     is_copy: bool,
+    index: u32,
+    /// The number of partitions in the log.
+    partitions: u32,
 }
 
 impl Partition {
@@ -59,6 +63,11 @@ impl Partition {
             TopicError::NotReady
         })?;
         replay(&mut state, &mut reader, end).await?;
+        let base = topic.base();
+        if !is_copy {
+            let reconciled = state.generation.reconcile(core.catalog(), &base).await;
+            state.shares = reconciled.map_err(|error| TopicError::namespace(topic, error))?;
+        }
         // The first checkpoint and the holds must be durable before the first append.
         rows.write(state.checkpoint(end, clock.wall_ms())).await?;
         if !is_copy {
@@ -77,6 +86,8 @@ impl Partition {
                 reads,
                 clock,
                 is_copy,
+                index: topic.partition_index().unwrap_or(0),
+                partitions: Layout::find(core.catalog(), &base).map_or(1, |layout| layout.partitions),
             }),
             reader,
         ))
@@ -95,11 +106,65 @@ impl Partition {
                 written.await.map(|()| Response::at(end))
             }
             Request::Retained { filter, after } => {
-                // Fails if the topic has moved, and the table may therefore be outdated.
-                self.reads.end().await?;
-                Ok(self.state.lock().retained.page(filter, after.as_deref(), self.clock.wall_ms()))
+                self.read_state(|state| {
+                    state.retained.page(Some(filter), after.as_deref(), self.clock.wall_ms())
+                })
+                .await
+            }
+            Request::ExportRetained { after } => {
+                self.read_state(|state| state.retained.page(None, after.as_deref(), self.clock.wall_ms()))
+                    .await
+            }
+            Request::ExportProducers { after } => {
+                self.read_state(|state| Response {
+                    producers: state.producers.export(*after),
+                    ..Response::default()
+                })
+                .await
+            }
+            Request::Seal { generation, active } => {
+                self.state.lock().seal(*generation, *active, self.partitions);
+                self.appends_settled().await;
+                self.store_generation().await
+            }
+            Request::Import { generation, part } => {
+                let part = Response::decode(part.clone()).ok();
+                let imported = part.and_then(|part| self.state.lock().import(*generation, &part));
+                imported.ok_or(TopicError::NotReady)?;
+                self.store_generation().await
+            }
+            Request::Open { generation } => {
+                self.state.lock().open(*generation, self.index);
+                self.store_generation().await
             }
         }
+    }
+
+    async fn read_state(&self, read: impl FnOnce(&State) -> Response) -> Result<Response, TopicError> {
+        // Fails if the topic has moved, and the state may therefore be outdated.
+        self.reads.end().await?;
+        let state = self.state.lock();
+        Ok(Response { generation: state.generation.number, ..read(&state) })
+    }
+
+    async fn appends_settled(&self) {
+        loop {
+            let settled = self.settled.notified();
+            if !self.state.lock().has_appends() {
+                return;
+            }
+            settled.await;
+        }
+    }
+
+    /// Answers with the end once the state is durable.
+    async fn store_generation(&self) -> Result<Response, TopicError> {
+        let (written, generation) = {
+            let mut state = self.state.lock();
+            (self.rows.write(state.checkpoint_generation(self.clock.wall_ms())), state.generation.number)
+        };
+        written.await?;
+        Ok(Response { generation, ..Response::at(self.reads.end().await?) })
     }
 
     /// Writes checkpoints and advances the hold. Returns the end of the log when the partition is idle, or `None` when
@@ -158,20 +223,26 @@ impl Partition {
         idle_end: Option<u64>,
     ) -> Result<(), TopicError> {
         let bounds = reader.peek_bounds();
-        let changes = self.state.lock().checkpoint(bounds.end, self.clock.wall_ms());
-        if !changes.is_empty() {
-            self.rows.write(changes).await?;
+        let (written, saved) = {
+            // The lock keeps the writes in the order of the changes.
+            let mut state = self.state.lock();
+            let changes = state.checkpoint(bounds.end, self.clock.wall_ms());
+            // An empty write waits for the checkpoint of a change of the routing.
+            let must_write = !changes.is_empty() || (!self.is_copy && state.saved() > trim.pinned);
+            (must_write.then(|| self.rows.write(changes)), state.saved())
+        };
+        if let Some(written) = written {
+            written.await?;
         }
         if self.is_copy {
             return Ok(());
         }
-        let saved = self.state.lock().saved();
         if saved > trim.pinned {
             self.rows.replay_from(saved).await?;
             trim.pinned = saved;
         }
         let aged = idle_end.unwrap_or_else(|| trim.aged(self.clock.mono(), bounds.stable));
-        let floor = aged.min(self.state.lock().floor());
+        let floor = aged.min(saved).min(self.state.lock().floor());
         if floor > trim.held {
             self.rows.hold_from(floor).await?;
             trim.held = floor;

@@ -3,6 +3,7 @@
 
 use super::partition::Partition;
 use crate::log::layout::{Layout, PartitionId, TOPIC};
+use crate::log::routing;
 use crate::log::types::LogError;
 use crate::log::wire::{Request, Response};
 use futures::FutureExt as _;
@@ -12,6 +13,7 @@ use geminga_broker_catalog::Changes;
 use geminga_broker_gateway::idle::{Held, Users};
 use geminga_broker_gateway::table::ShardId;
 use geminga_broker_gateway::{Core, Session};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
 use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
@@ -54,7 +56,10 @@ impl Partitions {
         let create = Permission::Namespace(NamespaceOperation::CreateTopic);
         let admin = Session::internal(&self.core, namespace)
             .admin(create, &Resource::Namespace(namespace.clone()))?;
-        Layout::find_or_create(admin.namespaces(), topic, admin.storage_class(topic)).await
+        let has_routing = topic.local() == TOPIC && self.core.has_level(Level::MQTT_ROUTING);
+        let requested = self.core.catalog().policies(namespace).and_then(|it| routing::requested(&it));
+        let active = has_routing.then_some(requested.unwrap_or(1));
+        Layout::find_or_create(admin.namespaces(), topic, admin.storage_class(topic), active).await
     }
 
     pub(in crate::log) async fn answer(

@@ -12,6 +12,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 pub(super) const KEY: u8 = b'r';
+/// For each partition of the topic.
 const TABLE_BYTES_MAX: usize = 32 << 20;
 /// About the memory that a message takes beyond its entry.
 const OVERHEAD: usize = 128;
@@ -39,20 +40,18 @@ impl Retained {
 
     /// Fails if there is no room for an entry. A full table still accepts deletions, and replacements up to an eighth
     /// beyond its limit.
-    pub(super) fn check(&self, entry: &Bytes) -> Outcome {
-        let may_replace = |old: &Item| {
-            entry.len() <= old.stored.entry.len() || self.bytes < TABLE_BYTES_MAX + TABLE_BYTES_MAX / 8
-        };
-        if self.bytes < TABLE_BYTES_MAX
+    pub(super) fn check(&self, entry: &Bytes, shares: usize) -> Outcome {
+        let limit = TABLE_BYTES_MAX * shares;
+        let may_replace =
+            |old: &Item| entry.len() <= old.stored.entry.len() || self.bytes < limit + limit / 8;
+        if self.bytes < limit
             || decode(entry).is_some_and(|it| {
                 it.payload.is_empty() || self.by_name.get(&*it.topic).is_some_and(may_replace)
             })
         {
             return Ok(());
         }
-        Err(LogError::QuotaExceeded(format!(
-            "the partition's retained messages exceed {TABLE_BYTES_MAX} bytes"
-        )))
+        Err(LogError::QuotaExceeded(format!("the partition's retained messages exceed {limit} bytes")))
     }
 
     /// Applies a durable entry with the retain flag. It is copied, because it may be part of a larger buffer.
@@ -76,24 +75,30 @@ impl Retained {
     }
 
     pub(super) fn expire(&mut self, now_ms: u64) {
-        self.by_name.retain(|name, item| {
-            if item.expires_ms <= now_ms {
-                self.bytes -= item.size;
-                self.changed.insert(name.clone());
-            }
-            item.expires_ms > now_ms
-        });
+        self.delete_where(|_, item| item.expires_ms <= now_ms);
     }
 
-    pub(super) fn page(&self, filter: &str, after: Option<&str>, now_ms: u64) -> Response {
-        let prefix = literal_prefix(filter);
-        let is_exact = !has_wildcard(filter);
+    pub(super) fn keep_only(&mut self, is_own: impl Fn(&str) -> bool) {
+        self.delete_where(|name, _| !is_own(name));
+    }
+
+    fn delete_where(&mut self, is_deleted: impl Fn(&str, &Item) -> bool) {
+        for (name, item) in self.by_name.extract_if(.., |name, item| is_deleted(name, item)) {
+            self.bytes -= item.size;
+            self.changed.insert(name);
+        }
+    }
+
+    /// Without a filter, it has all names, also those that start with `$`.
+    pub(super) fn page(&self, filter: Option<&str>, after: Option<&str>, now_ms: u64) -> Response {
+        let prefix = filter.map_or("", literal_prefix);
+        let exact = filter.filter(|filter| !has_wildcard(filter));
         let candidates = self.by_name.range::<str, _>((after.map_or(Included(prefix), Excluded), Unbounded));
-        let in_range = |name: &str| if is_exact { name == filter } else { name.starts_with(prefix) };
+        let in_range = |name: &str| exact.map_or_else(|| name.starts_with(prefix), |exact| name == exact);
         let mut page = Response::default();
         let mut bytes = 0;
         for (count, (name, item)) in (1..).zip(candidates.take_while(|(name, _)| in_range(name))) {
-            if item.expires_ms > now_ms && matches(filter, name) {
+            if item.expires_ms > now_ms && filter.is_none_or(|filter| matches(filter, name)) {
                 page.entries.push(item.stored.clone());
                 bytes += item.size;
             }
@@ -131,13 +136,16 @@ mod tests {
     fn pages_return_each_unexpired_match_once() {
         let mut table = Retained::default();
         (0..3000).for_each(|n| table.apply(n, &entry(&format!("a/{n:04}/{}", n % 2), 1)));
-        let mut pages = vec![table.page("a/+/1", None, 0)];
+        let mut pages = vec![table.page(Some("a/+/1"), None, 0)];
         while let Some(after) = pages.last().unwrap().resume.clone() {
-            pages.push(table.page("a/+/1", Some(&after), 0));
+            pages.push(table.page(Some("a/+/1"), Some(&after), 0));
         }
         assert_eq!(pages.len(), 3);
         assert!(pages.iter().flat_map(|page| &page.entries).map(|it| it.index).eq((1..3000).step_by(2)));
-        assert_eq!([999, 1000].map(|now_ms| table.page("a/0001/1", None, now_ms).entries.len()), [1, 0]);
+        assert_eq!(
+            [999, 1000].map(|now_ms| table.page(Some("a/0001/1"), None, now_ms).entries.len()),
+            [1, 0]
+        );
         table.expire(1000);
         assert!(table.bytes == 0 && table.take_changes().all(|(_, row)| row.is_none()));
     }
@@ -146,9 +154,10 @@ mod tests {
     fn a_full_table_refuses_only_new_names() {
         let mut table = Retained::default();
         (0..64).for_each(|n| table.apply(n, &entry(&n.to_string(), TABLE_BYTES_MAX / 64)));
-        assert!(matches!(table.check(&entry("new", 1)), Err(LogError::QuotaExceeded(_))));
-        assert_eq!((table.check(&entry("1", 1)), table.check(&entry("new", 0))), (Ok(()), Ok(())));
+        assert!(matches!(table.check(&entry("new", 1), 1), Err(LogError::QuotaExceeded(_))));
+        assert_eq!((table.check(&entry("1", 1), 1), table.check(&entry("new", 0), 1)), (Ok(()), Ok(())));
+        assert_eq!(table.check(&entry("new", 1), 2), Ok(()));
         table.apply(64, &entry("1", 0));
-        assert_eq!(table.check(&entry("new", 1)), Ok(()));
+        assert_eq!(table.check(&entry("new", 1), 1), Ok(()));
     }
 }

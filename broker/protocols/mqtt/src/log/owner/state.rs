@@ -3,17 +3,21 @@
 //! | Key | Value |
 //! |---|---|
 //! | `c` | the byte 1 (version of all rows), then the index from which the log must be replayed (8 bytes) |
+//! | `g` | a [`Generation`]; only from cluster level 8 on |
 //! | `h`, shard (4 bytes) | a [`ShardHold`] |
 //! | `p`, producer (8 bytes) | its stored sequences; see `producers` |
-//! | `r`, topic name | the index (8 bytes), then the retained entry |
+//! | `r`, topic name | the index (8 bytes; all ones if it has come from another partition), then the retained entry |
 //!
 //! Numbers are big endian. A crash may keep only the first rows of a checkpoint. That is harmless, because `c` is
 //! written last and replaying an entry twice changes nothing.
 
+use super::generation::{self, Generation};
 use super::producers::{self, Producers};
 use super::retained::{self, Retained};
 use crate::format::Summary;
-use crate::log::types::{Hold, LogError};
+use crate::log::routing::partition_of;
+use crate::log::types::{Hold, LogError, Stored};
+use crate::log::wire::Response;
 use bytes::Bytes;
 use geminga_broker_gateway::table::{RowChange, Rows};
 use prost::Message as _;
@@ -43,7 +47,7 @@ pub(super) enum Admission {
     InProgress,
     /// The same message is durable.
     Duplicate,
-    /// A later owner of the publisher's shard has already appended.
+    /// A later owner of the publisher's shard has already appended, or the routing has changed.
     Fenced,
 }
 
@@ -51,7 +55,10 @@ pub(super) enum Admission {
 pub(super) struct State {
     pub(super) retained: Retained,
     retains: bool,
-    producers: Producers,
+    pub(super) producers: Producers,
+    pub(super) generation: Generation,
+    /// The number of partitions whose limits this one has. 0 counts as 1.
+    pub(super) shares: usize,
     /// The producer and sequence of each append in progress.
     in_progress: HashSet<(u64, u64)>,
     /// The highest epoch of each shard among the appends since the load.
@@ -74,6 +81,7 @@ impl State {
                     state.applied =
                         end.min(u64::from_be_bytes(value.strip_prefix(&[VERSION])?.try_into().ok()?));
                 }
+                (&generation::KEY, []) => state.generation = Generation::decode(value).ok()?,
                 (&HOLD_KEY, shard) => {
                     state
                         .holds
@@ -117,9 +125,16 @@ impl State {
         if self.producers.contains(summary.once) {
             return Ok(Admission::Duplicate);
         }
+        if summary.generation < self.generation.number {
+            return Ok(Admission::Fenced);
+        }
+        if summary.generation > self.generation.number || self.generation.is_sealed {
+            // This state is from an earlier load of the topic, or its change is being repeated.
+            return Err(LogError::Unavailable);
+        }
         refusal.cloned().map_or(Ok(()), Err)?;
         if summary.message.retain && self.retains {
-            self.retained.check(entry)?;
+            self.retained.check(entry, self.shares.max(1))?;
         }
         self.in_progress.insert(id);
         Ok(Admission::New)
@@ -156,6 +171,42 @@ impl State {
         ([&[HOLD_KEY][..], &shard.to_be_bytes()].concat().into(), Some(known.encode_to_vec().into()))
     }
 
+    /// Refuses further entries until the generation is opened, unless the partition has entered it before.
+    pub(super) fn seal(&mut self, number: u32, active: u32, partitions: u32) {
+        if number > self.generation.number {
+            self.generation = Generation { number, active, is_sealed: true };
+            self.shares = generation::shares(partitions, active);
+        }
+    }
+
+    fn is_sealed_for(&self, number: u32) -> bool {
+        self.generation.number == number && self.generation.is_sealed
+    }
+
+    /// Adds the retained messages and producers of another partition. `None` if one is malformed.
+    pub(super) fn import(&mut self, number: u32, part: &Response) -> Option<()> {
+        if !self.is_sealed_for(number) {
+            return Some(());
+        }
+        part.entries.iter().for_each(|it| self.retained.apply(Stored::IMPORTED, &it.entry));
+        part.producers.iter().try_for_each(|row| self.producers.import(row))
+    }
+
+    /// Takes entries again, once all partitions have their imports.
+    pub(super) fn open(&mut self, number: u32, own_index: u32) {
+        if self.is_sealed_for(number) {
+            self.generation.is_sealed = false;
+            self.retained.keep_only(|name| partition_of(name, self.generation.active) == own_index);
+        }
+    }
+
+    /// A checkpoint with the generation. That comes last, so that a crash cannot keep it without its changes.
+    pub(super) fn checkpoint_generation(&mut self, now_ms: u64) -> Vec<RowChange> {
+        let mut changes = self.checkpoint(0, now_ms);
+        changes.push((vec![generation::KEY].into(), Some(self.generation.encode_to_vec().into())));
+        changes
+    }
+
     /// The shards whose holds are below `end`.
     pub(super) fn shards_behind(&self, end: u64) -> impl Iterator<Item = u32> {
         self.holds
@@ -179,10 +230,12 @@ impl State {
         if self.in_progress.is_empty() {
             self.applied = self.applied.max(end);
         }
-        if now_ms.abs_diff(self.expired_ms) >= EXPIRY_INTERVAL_MS || self.producers.is_full() {
+        if now_ms.abs_diff(self.expired_ms) >= EXPIRY_INTERVAL_MS
+            || self.producers.is_full(self.shares.max(1))
+        {
             self.expired_ms = now_ms;
             self.retained.expire(now_ms);
-            self.producers.expire(now_ms);
+            self.producers.expire(now_ms, self.shares.max(1));
         }
         let mut changes: Vec<_> = self.retained.take_changes().chain(self.producers.take_changes()).collect();
         if self.saved.replace(self.applied) != Some(self.applied) {
@@ -232,9 +285,32 @@ mod tests {
             (state.applied(), state.admit(0, 1, &summary, &entry, None)),
             (9, Ok(Admission::Duplicate))
         );
-        assert_eq!(state.retained.page("#", None, 0).entries[0].index, 8);
+        assert_eq!(state.retained.page(None, None, 0).entries[0].index, 8);
         state.checkpoint(20, 0);
         assert_eq!(state.floor(), 4);
+    }
+
+    #[test]
+    fn a_sealed_partition_confirms_repeats_and_takes_imports_until_it_is_opened() {
+        let mut state = State::restore(Rows::new(), 0, true).unwrap();
+        let (stored, stored_entry) = entry(3);
+        state.settle(&stored, &stored_entry, Some(8));
+        let part = state.retained.page(None, None, 0);
+        state.seal(1, 1, 4);
+        let (late, late_entry) = entry(4);
+        assert_eq!(state.admit(0, 1, &stored, &stored_entry, None), Ok(Admission::Duplicate));
+        assert_eq!(state.admit(0, 1, &late, &late_entry, None), Ok(Admission::Fenced));
+        let early = Summary { generation: 1, ..entry(4).0 };
+        assert_eq!(state.admit(0, 1, &early, &late_entry, None), Err(LogError::Unavailable));
+        let row = state.checkpoint_generation(0).pop().unwrap();
+        assert_eq!(row, ("g".into(), Some(b"\x08\x01\x10\x01\x18\x01"[..].into())));
+
+        state.open(1, 2);
+        state.seal(1, 1, 4);
+        state.import(1, &part).unwrap();
+        assert!(state.retained.page(None, None, 0).entries.is_empty());
+        assert_eq!(state.admit(0, 1, &late, &late_entry, None), Ok(Admission::Fenced));
+        assert_eq!(state.admit(0, 1, &early, &late_entry, None), Ok(Admission::New));
     }
 
     #[test]

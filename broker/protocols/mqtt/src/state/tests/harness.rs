@@ -85,7 +85,7 @@ impl World {
     pub(super) fn subscribe(&mut self, handle: &Handle) {
         let subscription = Subscription { filter: "a/#".into(), qos: 2, ..Subscription::default() };
         let ends: Vec<_> = self.ends().into_iter().map(Some).collect();
-        self.state.subscribe(handle, subscription, &ends, true).unwrap();
+        self.state.subscribe(handle, subscription, &ends, Some(0)).unwrap();
         self.commit(|state| state.save_session(handle)).unwrap();
     }
 

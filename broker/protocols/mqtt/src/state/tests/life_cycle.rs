@@ -38,7 +38,7 @@ fn a_subscription_gets_the_messages_that_arrive_while_it_is_added() {
     world.tail(0, 4);
     for filter in ["a", "b"] {
         let subscription = Subscription { filter: filter.into(), ..Subscription::default() };
-        world.state.subscribe(&handle, subscription, &[Some(1), None], false).unwrap();
+        world.state.subscribe(&handle, subscription, &[Some(1), None], None).unwrap();
     }
     let Need::Backlog(wanted) = world.state.sessions.named("c").unwrap().take(0, None).1 else {
         panic!("no read")
@@ -173,7 +173,7 @@ fn rows_match_their_golden_bytes() {
         retained_topic: Some(a()),
         is_released: true,
     }];
-    let scans = vec![Scan { filter: a(), below: vec![2], partition: 3, after: Some(a()) }];
+    let scans = vec![Scan { filter: a(), below: vec![2], partition: 3, after: Some(a()), generation: 0 }];
     let row = FlowsRow {
         sent: vec![1],
         flights,
@@ -207,4 +207,22 @@ fn rows_match_their_golden_bytes() {
     };
     golden(&row, "01 0801 120161 1a0162 220163 2a0164 3006 3800");
     golden(&ProgressRow { log_id: 1, positions: vec![2], ..ProgressRow::default() }, "01 0801 120102");
+}
+
+#[test]
+fn queued_messages_that_wait_for_each_other_after_a_restore_are_loaded() {
+    let mut world = World::new();
+    let handle = world.connect();
+    world.append_after(0, "a", 0, crate::message::Ends::new([0, 1].into_iter()));
+    world.append_after(1, "a", 0, crate::message::Ends::new([1, 0].into_iter()));
+    (0..2).for_each(|partition| world.tail(partition, 1));
+    let subscription = Subscription { filter: "a".into(), ..Subscription::default() };
+    world.state.subscribe(&handle, subscription, &[Some(0), Some(0)], None).unwrap();
+    let Need::Backlog(wanted) = world.state.sessions.named("c").unwrap().take(0, None).1 else {
+        panic!("no read")
+    };
+    let fetched = world.fetch(wanted);
+    let session = world.state.sessions.named("c").unwrap();
+    session.fill(fetched);
+    assert_eq!(session.take(0, None).0.len(), 2);
 }

@@ -98,7 +98,7 @@ fn a_range_that_a_new_subscription_left_unread_is_listed_and_parked() {
     world.add_noise(0, 289);
     let handle = world.connect();
     let new = Subscription { filter: "c".into(), qos: 1, ..Subscription::default() };
-    world.state.subscribe(&handle, new, &[Some(0)], false).unwrap();
+    world.state.subscribe(&handle, new, &[Some(0)], None).unwrap();
     world.state.disconnect(&handle, false, world.now_ms);
     world.park();
     let queues = offline::unlisted(&world.state);
