@@ -397,6 +397,19 @@ impl<S: Sink> Queue<S> {
         }
     }
 
+    /// `None` while clients or the sink of dead letters have messages, because a close changes their state.
+    #[must_use]
+    pub fn closed_counts(&self) -> Option<ClosedCounts> {
+        let Stats { ready, deferred, held, dying, wake_ms, .. } = self.stats();
+        let until_ms = wake_ms.unwrap_or(NEVER);
+        (held + dying == 0).then_some(ClosedCounts {
+            ready,
+            deferred,
+            until_ms,
+            limits: self.policy.limits(),
+        })
+    }
+
     /// Delivers, expires and drops what it can. `charge` gets the size of each delivery, and returns whether the rate
     /// limits allow another.
     pub fn advance(&mut self, now_ms: u64, charge: &mut dyn FnMut(usize) -> bool) -> Need {

@@ -32,6 +32,27 @@ pub struct Policy {
     pub activates_by_priority: bool,
 }
 
+impl Policy {
+    /// The time to live and the limits on length and bytes. Only these can remove a message that waits.
+    #[must_use]
+    pub fn limits(&self) -> [u64; 3] {
+        [self.ttl_ms, self.max_length, self.max_bytes].map(|limit| limit.unwrap_or(u64::MAX))
+    }
+}
+
+/// The counts of a queue that has closed, and the conditions under which it would report them again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClosedCounts {
+    /// See [`Stats::ready`].
+    pub ready: u64,
+    /// See [`Stats::deferred`].
+    pub deferred: u64,
+    /// The next expiry or delivery time, or [`NEVER`].
+    pub until_ms: u64,
+    /// Its [`Policy::limits`].
+    pub limits: [u64; 3],
+}
+
 /// How priorities order a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Priorities {

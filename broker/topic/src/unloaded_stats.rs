@@ -1,10 +1,11 @@
 //! The size, backlog and next deadline of the topics that this broker is responsible for, but has not loaded.
 //!
 //! Only a loaded topic changes. The stats of a bundle are therefore read once per ownership epoch, and those of a
-//! topic again after it was unloaded or deleted. `maintenance::survey` does the reading.
+//! topic again after it was unloaded or deleted. `loading::survey` does the reading.
 
 use geminga_broker_catalog::Changes;
 use geminga_broker_cluster::ownership::orphans::AssignedBundle;
+use geminga_broker_queue::ClosedCounts;
 use geminga_broker_rules::MessageEstimate;
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_common::clock::Mono;
@@ -88,6 +89,8 @@ pub struct StoredBacklog {
     pub bytes: u64,
     /// The time of that entry, in milliseconds since 1970.
     pub oldest_ms: Option<u64>,
+    /// The counts of its work queue, if that has closed with the same contents.
+    pub queue: Option<Box<ClosedCounts>>,
 }
 
 /// The unloaded topics of one broker.
@@ -351,6 +354,18 @@ impl UnloadedStats {
             topics: bundles.iter().flat_map(|stats| stats.topics.values().cloned()).collect(),
             incomplete: failure.or_else(|| is_pending.then(|| "they are still being read".to_owned())),
         }
+    }
+
+    /// Those of [`Self::known`] that have not been unloaded again or moved since they were read.
+    pub fn current(&self, namespace: &NamespaceName) -> Vec<Arc<UnloadedTopic>> {
+        let table = self.table.lock();
+        let mut current = Vec::new();
+        for stats in table.namespaces.get(namespace).into_iter().flatten().filter(|it| it.job.is_none()) {
+            if let Outdated::Topics(outdated) = &stats.outdated {
+                current.extend(stats.topics.values().filter(|it| !outdated.contains(&it.name)).cloned());
+            }
+        }
+        current
     }
 
     /// Why the last read of some bundle has failed.

@@ -14,8 +14,9 @@ use geminga_broker_cluster::{ListenerUrls, UnknownListener};
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::format::EntryFormats;
 use geminga_broker_schema::SchemaRegistry;
+use geminga_broker_topic::loading::survey;
 use geminga_broker_topic::snapshot::Snapshot;
-use geminga_broker_topic::unloaded_stats::UnloadedTopics;
+use geminga_broker_topic::unloaded_stats::{UnloadedTopic, UnloadedTopics};
 use geminga_broker_topic::{AdminRequest, TopicHandle};
 use geminga_common::clock::Clock;
 use geminga_common::ids::LedgerId;
@@ -178,12 +179,24 @@ impl Admin {
     /// The loaded and the unloaded topics that this broker reports, in one namespace or in all. Each topic of the
     /// cluster is reported by one broker. This takes at most a second.
     pub async fn reported_topics(&self, only: Option<&NamespaceName>) -> (Vec<TopicHandle>, UnloadedTopics) {
-        geminga_broker_topic::loading::survey::refresh(&self.core.topics).await;
+        survey::refresh(&self.core.topics).await;
         let loaded = only.map_or_else(|| self.loaded_topics(), |it| self.core.topics.loaded_of(it));
         let mut unloaded = self.core.topics.context.unloaded.known(only);
         let names: HashSet<_> = loaded.iter().map(TopicHandle::name).collect();
         unloaded.topics.retain(|topic| !names.contains(&topic.name));
         (loaded, unloaded)
+    }
+
+    /// The unloaded topics of these namespaces whose stats this broker knows to be current. It waits up to `limit` for them.
+    pub async fn current_unloaded_topics(
+        &self,
+        namespaces: &[NamespaceName],
+        limit: Duration,
+    ) -> Vec<Arc<UnloadedTopic>> {
+        let topics = &self.core.topics;
+        let _may_be_incomplete = tokio::time::timeout(limit, survey::complete(topics)).await;
+        let current = namespaces.iter().flat_map(|namespace| topics.context.unloaded.current(namespace));
+        current.filter(|topic| topics.get(&topic.name).is_none()).collect()
     }
 
     /// A topic's backlog quota in bytes.

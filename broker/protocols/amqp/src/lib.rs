@@ -26,6 +26,7 @@ mod writer;
 
 pub use declarations::{DEFAULT_TYPE_PROPERTY, exchange_types};
 pub use format::{AmqpFormat, from_record};
+pub use geminga_broker_queue::ClosedCounts;
 pub use management::{
     Backlog, Connections, Exchanges, Management, ManagementError, Messages, Policies, Queues, is_decoded_key,
 };

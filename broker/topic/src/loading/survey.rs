@@ -6,6 +6,7 @@
 use super::topics::Topics;
 use super::unloaded_topics;
 use crate::request::{BacklogRange, UnackedRuns};
+use crate::subscriptions::subscription::queue_journal::{Contents, closed_counts};
 use crate::table::{ShardId, Table};
 use crate::unloaded_stats::{Job, Measured, Outdated, StoredBacklog, UnloadedTopic};
 use futures::StreamExt as _;
@@ -196,11 +197,11 @@ async fn measure_topic(
     if state.open().is_some() {
         return topics.visit(name, false).await.map(|_| None);
     }
-    let images = match cursors {
-        BundleCursors::Open(log) => {
-            log.subscriptions(state.topic_id).await.map_err(|it| TopicError::storage(&it))?
+    let (images, attachments) = match cursors {
+        BundleCursors::Open(log) => log.topic(state.topic_id).await.map_err(|it| TopicError::storage(&it))?,
+        BundleCursors::Closed(cursors) => {
+            (cursors.of_topic(state.topic_id), cursors.attachments(state.topic_id))
         }
-        BundleCursors::Closed(cursors) => cursors.of_topic(state.topic_id),
     };
     if state.list.has_gaps() {
         let _may_be_estimates =
@@ -208,9 +209,12 @@ async fn measure_topic(
     }
     let log = ClosedLog { ledgers, state: &state };
     let mut subscriptions = Vec::new();
-    for (name, _, image) in &images {
+    for (name, cursor, image) in &images {
         if !is_replicator(name.as_str()) {
-            subscriptions.push(log.backlog(name.clone(), image.clone()).await);
+            let backlog = log.backlog(name.clone(), image.clone()).await;
+            let contents = Contents { end_index: state.next_index.0, unacked_entries: backlog.entries };
+            let queue = closed_counts(*cursor, &attachments, contents).map(Box::new);
+            subscriptions.push(StoredBacklog { queue, ..backlog });
         }
     }
     let context = &topics.context;
@@ -280,6 +284,7 @@ impl ClosedLog<'_> {
             messages,
             bytes: state.totals().1.saturating_sub(state.rank(floor).1),
             oldest_ms,
+            queue: None,
         }
     }
 

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `extract`, `replies` | the virtual hosts of a request; lists, statuses and errors |
 //! | `queues`, `exchanges`, `policies` | the contents of a virtual host |
+//! | `counts` | the messages in many queues |
 //! | `virtual_hosts`, `users`, `permissions` | namespaces, the tenant's users, and their ACLs |
 //! | `clients`, `overview` | connections, channels and consumers; totals and health checks |
 //! | `definitions` | export and import |
@@ -12,6 +13,7 @@
 
 mod absent;
 mod clients;
+mod counts;
 mod definitions;
 mod exchanges;
 mod extract;
@@ -49,6 +51,7 @@ pub(crate) fn routes() -> Vec<Route> {
         users::routes(),
         permissions::routes(),
         queues::routes(),
+        counts::routes(),
         exchanges::routes(),
         policies::routes(),
         clients::routes(),

@@ -3,7 +3,7 @@
 use super::clients::{Clients, node};
 use super::extract::{Hosts, check_admin, is_admin, name};
 use super::replies::{self, Answer};
-use super::{queues, route};
+use super::{counts, queues, route};
 use crate::request::Request;
 use crate::response::{Either, Json, RestResult};
 use crate::route::{GET, Route};
@@ -44,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// The sums of the counts and rates of queues.
+/// The sums of the counts and rates of queues, and the number of those that have not answered, if any.
 pub(super) fn totals<'a>(queues: impl Iterator<Item = &'a Value> + Clone) -> Value {
     let count = |pointer: &str| queues.clone().filter_map(|it| it.pointer(pointer)?.as_u64()).sum::<u64>();
     let mut totals = json!({ "message_stats": {} });
@@ -56,6 +56,10 @@ pub(super) fn totals<'a>(queues: impl Iterator<Item = &'a Value> + Clone) -> Val
         let rate: f64 = queues.clone().filter_map(|it| it["message_stats"][&details]["rate"].as_f64()).sum();
         totals["message_stats"][name] = count(&format!("/message_stats/{name}")).into();
         totals["message_stats"][details] = json!({ "rate": rate + 0.0 });
+    }
+    let uncounted = queues.filter(|it| it["state"] == "down").count();
+    if uncounted > 0 {
+        totals["uncounted_queues"] = uncounted.into();
     }
     totals
 }
@@ -76,7 +80,7 @@ async fn overview(rest: &Rest, _: &Request, Hosts(hosts): &Hosts) -> Answer {
     let mut queues = queues::all(hosts).await?;
     let clients = Clients::of_cluster(rest).await?;
     let mut exchanges = 0;
-    queues::add_counts(hosts, &mut queues).await;
+    counts::add(rest, hosts, &mut queues).await;
     for host in hosts {
         exchanges += amqp::Exchanges(host).list().await?.len();
     }

@@ -3,7 +3,7 @@
 use super::clients::Clients;
 use super::extract::{Hosts, body, name};
 use super::replies::{Answer, Listing, Stored, named};
-use super::route;
+use super::{counts, route};
 use crate::extract::Extract as _;
 use crate::request::Request;
 use crate::response::{Json, NoContent, RestResult};
@@ -34,13 +34,7 @@ pub(super) async fn all(hosts: &[Management]) -> RestResult<Vec<Value>> {
     Ok(all)
 }
 
-pub(super) async fn add_counts(hosts: &[Management], queues: &mut [Value]) {
-    for host in hosts {
-        Box::pin(amqp::Queues(host).add_counts(queues)).await;
-    }
-}
-
-/// Counting loads a queue, so only those of the page are counted if the order allows that.
+/// Counting can load a queue, so only those of the page are counted if the order allows that.
 async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
     let mut listing = Listing::filtered(rest, req, all(hosts).await?).await?;
     let needs_all = req.query_text("sort").is_some_and(|it| it != "name");
@@ -50,7 +44,7 @@ async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
     if req.query_text("disable_stats") != Some("true")
         || req.query_text("enable_queue_totals") == Some("true")
     {
-        add_counts(hosts, &mut listing.items).await;
+        counts::add(rest, hosts, &mut listing.items).await;
     }
     if needs_all {
         listing.select()?;
@@ -61,7 +55,7 @@ async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
 async fn get(rest: &Rest, req: &Request, host: &Management) -> Answer {
     let name = name(req, "name")?;
     let mut found = amqp::Queues(host).list(Some(&name)).await?;
-    amqp::Queues(host).add_counts(&mut found).await;
+    counts::add(rest, std::slice::from_ref(host), &mut found).await;
     let Json(mut queue) = named(found, &name)?;
     let mut consumers =
         if queue["consumers"] == 0 { Vec::new() } else { Clients::of_cluster(rest).await?.consumers };

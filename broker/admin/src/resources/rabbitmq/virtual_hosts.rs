@@ -46,7 +46,7 @@ pub(super) fn describe(rest: &Rest, host: &Management) -> Value {
 async fn list(rest: &Rest, req: &Request, Hosts(hosts): &Hosts) -> Answer {
     let mut queues = queues::all(hosts).await?;
     let mut all = Vec::new();
-    queues::add_counts(hosts, &mut queues).await;
+    super::counts::add(rest, hosts, &mut queues).await;
     for host in hosts {
         let mut described = totals(queues.iter().filter(|it| it["vhost"] == host.name()));
         describe(rest, host)

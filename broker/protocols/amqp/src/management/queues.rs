@@ -3,17 +3,19 @@
 use super::{Management, Result, arguments, call, flag, short};
 use crate::declarations::check_queue;
 use crate::error::Exception;
-use crate::queue::{Flow, Stats};
+use crate::names::topic_of;
+use crate::queue::{Flow, Stats, counts_of_closed};
 use crate::topology::{Destination, Queue, QueueEntry, QueueType, Request, Topology};
 use futures::StreamExt as _;
+use geminga_broker_queue::ClosedCounts;
+use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use serde_json::{Value as Json, json};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub(super) use crate::queue::DeleteIf;
 
-const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most queues that are asked for their counts at a time.
 const CONCURRENCY: usize = 32;
 
@@ -76,26 +78,41 @@ impl Queues<'_> {
             .await
     }
 
-    /// Adds the counts and rates to those results of [`Self::list`] that are of this virtual host. A queue that does not
-    /// answer gets the state `down` instead.
-    pub async fn add_counts(self, queues: &mut [Json]) {
+    /// Adds the counts and rates to those results of [`Self::list`] that are of this virtual host. A queue is loaded unless
+    /// `closed` has valid counts for its topic. One that does not answer gets the state `down` instead.
+    pub async fn add_counts(self, queues: &mut [Json], closed: &HashMap<TopicName, ClosedCounts>) {
+        let now_ms = self.0.core.clock().wall_ms();
+        let stored = |entry: &QueueEntry| {
+            let topic =
+                entry.declared.is_stored().then(|| topic_of(self.0.namespace(), &entry.declared.name))?;
+            counts_of_closed(&entry.parsed().settings, closed.get(&topic)?, now_ms)
+        };
         let add = async |queue: &mut Json| {
-            let entry = self
-                .0
-                .vhost
-                .topology
-                .latest()
-                .queues
-                .get(queue["name"].as_str().unwrap_or_default())
-                .cloned();
-            let stats = async { self.0.vhost.handle(&*entry?).stats().await.ok() };
-            match tokio::time::timeout(STATS_TIMEOUT, stats).await.ok().flatten() {
+            let name = queue["name"].as_str().unwrap_or_default();
+            let entry = self.0.vhost.topology.latest().queues.get(name).cloned();
+            let stats = async {
+                let entry = entry?;
+                match stored(&entry) {
+                    Some(stats) => Some(stats),
+                    None => Box::pin(call(&self.0.core, self.0.vhost.handle(&entry).stats())).await.ok(),
+                }
+            };
+            match stats.await {
                 Some(stats) => add_stats(queue, stats),
                 None => queue["state"] = "down".into(),
             }
         };
         let all: Vec<_> = queues.iter_mut().filter(|it| it["vhost"] == self.0.name).map(add).collect();
         futures::stream::iter(all).buffer_unordered(CONCURRENCY).count().await;
+    }
+
+    /// The topics of the durable queues that the client may see.
+    pub async fn visible_topics(self) -> Result<Vec<TopicName>> {
+        let topic = |entry: &Arc<QueueEntry>| {
+            let is_listed = entry.declared.is_stored() && self.0.access.sees_queue(&entry.declared.name);
+            is_listed.then(|| topic_of(self.0.namespace(), &entry.declared.name))
+        };
+        self.0.read(|topology| Ok(topology.queues.values().filter_map(topic).collect())).await
     }
 
     /// Returns whether the queue is new.
@@ -149,9 +166,9 @@ impl Queues<'_> {
     }
 
     /// The names of the topics that hold the virtual host's queues.
-    pub async fn topics(self) -> Result<Vec<geminga_common::names::TopicName>> {
+    pub async fn topics(self) -> Result<Vec<TopicName>> {
         let stored = |it: &Arc<QueueEntry>| {
-            it.declared.is_stored().then(|| crate::names::topic_of(self.0.namespace(), &it.declared.name))
+            it.declared.is_stored().then(|| topic_of(self.0.namespace(), &it.declared.name))
         };
         self.0.read(|topology| Ok(topology.queues.values().filter_map(stored).collect())).await
     }

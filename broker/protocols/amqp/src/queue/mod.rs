@@ -10,6 +10,7 @@ mod types;
 
 pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};
 pub use geminga_broker_queue::{Attributes, DeathReason};
+pub(crate) use owner::counts_of_closed;
 pub use owner::declared_ttl;
 pub use protocol::{DeadLetter, Protocol};
 pub use types::{

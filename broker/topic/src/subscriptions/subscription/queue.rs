@@ -26,6 +26,8 @@ pub struct Work {
     /// Answered once the counts are exact.
     pub(crate) inquiries: Vec<Reply<Stats>>,
     pub(crate) is_purging: bool,
+    /// The engine has done all its work, and has had no request since.
+    pub(crate) is_settled: bool,
     pub(crate) source: Source,
     pub(crate) receipts: Vec<Reply<()>>,
     pub(crate) record_receipts: Vec<Reply<()>>,

@@ -11,10 +11,17 @@
 //! | 1 | the deadline or the time of the retry, in milliseconds since 1970; 0 for none |
 //!
 //! Page 2^64 - 1 has the *horizon*: a message at or above this index was never delivered, unless it has a record.
+//! From cluster level 8 on, a closed queue puts its counts before the horizon:
+//!
+//! | Varints | Field |
+//! |---|---|
+//! | 2 | the index after the log's last message, and the unacknowledged entries; the counts hold only with these |
+//! | 3 | ready messages, deferred messages, and the time at which they next change |
+//! | 3 | the queue's time to live, and its limits on length and bytes |
 
 use super::places::is_acked;
 use bytes::Bytes;
-use geminga_broker_queue::{DeathReason, NEVER, PAGE_INDEXES, Record, State};
+use geminga_broker_queue::{ClosedCounts, DeathReason, NEVER, PAGE_INDEXES, Record, State};
 use geminga_broker_rules::Reply;
 use geminga_broker_rules::stored_message::Place;
 use geminga_broker_storage::cursor::{AckState, AttachmentKey, Attachments, CursorId};
@@ -29,6 +36,29 @@ const REASONS: [DeathReason; 4] =
 
 /// A message's index, place and record.
 type Row = (u64, Place, Record);
+
+/// What identifies the contents of a queue that is not running.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Contents {
+    pub(crate) end_index: u64,
+    pub(crate) unacked_entries: u64,
+}
+
+/// The counts with which the queue of a cursor has closed, unless its contents have changed since.
+pub(crate) fn closed_counts(
+    cursor: CursorId,
+    attachments: &Attachments,
+    contents: Contents,
+) -> Option<ClosedCounts> {
+    let numbers = decode(attachments.get(&AttachmentKey::Attempts(cursor, HORIZON))?);
+    let [end_index, unacked_entries, ready, deferred, until_ms, ttl_ms, length, bytes, _horizon] =
+        numbers[..]
+    else {
+        return None;
+    };
+    let counts = ClosedCounts { ready, deferred, until_ms, limits: [ttl_ms, length, bytes] };
+    (contents == Contents { end_index, unacked_entries }).then_some(counts)
+}
 
 #[derive(Default)]
 pub(crate) struct Journal {
@@ -128,6 +158,15 @@ impl Journal {
         self.set(HORIZON, encode([index]));
     }
 
+    /// The next [`Self::set_horizon`] deletes them.
+    pub(crate) fn set_counts(&mut self, contents: Contents, counts: ClosedCounts) {
+        let first =
+            [contents.end_index, contents.unacked_entries, counts.ready, counts.deferred, counts.until_ms];
+        if let Some(horizon) = self.horizon() {
+            self.set(HORIZON, encode(first.into_iter().chain(counts.limits).chain([horizon])));
+        }
+    }
+
     fn set(&mut self, page: u64, bytes: Option<Bytes>) {
         if self.pages.get(&page) != bytes.as_ref() {
             self.unwritten.insert(page);
@@ -174,6 +213,22 @@ mod tests {
         }
         journal.set_horizon(300);
         assert_eq!((&journal.pages[&u64::MAX][..], journal.horizon()), (&[1, 172, 2][..], Some(300)));
+    }
+
+    #[test]
+    fn counts_precede_the_horizon_and_hold_only_for_the_same_contents() {
+        let contents = Contents { end_index: 9, unacked_entries: 8 };
+        let counts = ClosedCounts { ready: 7, deferred: 1, until_ms: 6, limits: [3, 4, 5] };
+        let mut journal = Journal::default();
+        journal.set_horizon(2);
+        journal.set_counts(contents, counts);
+        let page = journal.pages[&HORIZON].clone();
+        assert_eq!((&page[..], journal.horizon()), (&[1, 9, 8, 7, 1, 6, 3, 4, 5, 2][..], Some(2)));
+        let attachments = [(AttachmentKey::Attempts(CursorId(1), HORIZON), page)].into();
+        assert_eq!(closed_counts(CursorId(1), &attachments, contents), Some(counts));
+        for changed in [Contents { end_index: 10, ..contents }, Contents { unacked_entries: 0, ..contents }] {
+            assert_eq!(closed_counts(CursorId(1), &attachments, changed), None);
+        }
     }
 
     #[test]

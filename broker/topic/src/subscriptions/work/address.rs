@@ -32,6 +32,7 @@ impl Address {
             if let Some(work) = this.find(subs).filter(|_| !topic.closing) {
                 work.now_ms = topic.wall_ms();
                 work.deleted_below = topic.batches.as_ref().map_or(0, |it| it.truncated.0);
+                work.is_settled = false;
                 request(work);
             }
         });

@@ -12,6 +12,7 @@ use crate::subscriptions::subscription::Subscription;
 use crate::subscriptions::subscription::places::is_acked;
 use crate::subscriptions::subscription::queue::Work;
 use crate::subscriptions::subscription::queue_decoder::{Job, Loader};
+use crate::subscriptions::subscription::queue_journal::Contents;
 use crate::subscriptions::subscription::queue_source::Source;
 use crate::subscriptions::table::Subscriptions;
 use crate::subscriptions::{acks, persist};
@@ -20,6 +21,7 @@ use geminga_broker_queue::{Need, PAGE_INDEXES, State};
 use geminga_broker_rules::quota::Amount;
 use geminga_broker_rules::stored_message::Place;
 use geminga_broker_storage::cursor::{AttachmentKey, CursorLog, Log as _, WriteError};
+use geminga_common::metadata::cluster_level::Level;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -45,6 +47,10 @@ fn store(Turn { sub, topic, cursors, resume, .. }: &mut Turn<'_>) {
         persist::persist(sub, cursors, resume, topic);
         write_journal(sub, cursors, resume, topic);
     }
+}
+
+fn has_delayed_entries(topic: &TopicState) -> bool {
+    !topic.delay_index.runs().is_empty() || !topic.delay_index.buffer().is_empty()
 }
 
 /// Starts a write of the changed pages.
@@ -115,6 +121,7 @@ impl Work {
             fetches: VecDeque::new(),
             inquiries: Vec::new(),
             is_purging: false,
+            is_settled: false,
             source,
             receipts: Vec::new(),
             record_receipts: Vec::new(),
@@ -210,8 +217,7 @@ impl Work {
         let Turn { sub, topic, .. } = turn;
         let has_demand = queue.consumers.has_demand();
         let delayed = queue.stats().deferred;
-        let has_delays =
-            delayed > 0 || !topic.delay_index.runs().is_empty() || !topic.delay_index.buffer().is_empty();
+        let has_delays = delayed > 0 || has_delayed_entries(topic);
         let needs_counts = unscanned <= EAGER_SCAN_MAX || !self.inquiries.is_empty();
         queue.supply.is_inexact = is_inexact || (has_delays && needs_counts) || queue.is_restoring();
         queue.supply.unscanned = if delayed < TRACKED_MAX as u64 { unscanned } else { 0 };
@@ -286,6 +292,7 @@ impl Work {
     fn finish_turn(&mut self, turn: &mut Turn<'_>, need: Need, now: Now) {
         let error = turn.sub.read_backoff.wait_reason().filter(|_| matches!(need, Need::Scan | Need::Load));
         let is_settled = error.is_some() || matches!(need, Need::Nothing | Need::ScanAhead);
+        self.is_settled = is_settled && error.is_none();
         let is_paused = need == Need::Resume && self.is_paused;
         self.queue.end_polls((is_settled || is_paused).then_some(now.wall_ms), error.as_deref());
         let stats = self.queue.stats();
@@ -358,7 +365,22 @@ impl Work {
         self.save(turn.sub, u64::MAX);
         if self.source.consumer.is_none() {
             turn.sub.journal.set_horizon(self.queue.supply.uncertain_below);
+            self.save_counts(turn);
         }
         store(turn);
+    }
+
+    /// Stores the counts if they are exact, so that stats need not load the topic.
+    fn save_counts(&mut self, turn: &mut Turn<'_>) {
+        let Some(counts) = self.queue.closed_counts().filter(|_| self.is_settled) else { return };
+        let (unscanned, is_inexact) = self.source.unscanned(turn);
+        let Turn { sub, topic, .. } = turn;
+        let needs_scan = unscanned > 0 && (is_inexact || counts.deferred > 0 || has_delayed_entries(topic));
+        let bounds = bounds::known(topic);
+        let is_exact = unscanned == self.queue.supply.unscanned && !needs_scan && bounds.stable == bounds.end;
+        if is_exact && topic.context.level.allows(Level::QUEUE_COUNTS) {
+            let contents = Contents { end_index: bounds.end, unacked_entries: sub.acks.backlog(&topic.log) };
+            sub.journal.set_counts(contents, counts);
+        }
     }
 }

@@ -6,16 +6,15 @@ use crate::queue::types::{Outcome, Overflow, QueueError, Settings, Stats};
 use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_gateway::{ConsumerConfig, Engine, QueueEvent};
-use geminga_broker_queue::{self as work, Claim, NEVER, Policy, Priorities, Receipt};
+use geminga_broker_queue::{self as work, Claim, ClosedCounts, NEVER, Policy, Priorities, Receipt};
 use geminga_broker_rules::stored_message::StoredMessage;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::mpsc;
 
-/// The queue's arguments and policy, as the gateway takes them. The engine limits the dead letters in transit.
-pub(super) fn config(settings: &Settings, ttls: &Ttls, events: mpsc::Sender<QueueEvent>) -> ConsumerConfig {
-    let policy = Policy {
+fn policy(settings: &Settings) -> Policy {
+    Policy {
         priorities: match settings.max_priority {
             0 => settings.high_priority.map_or(Priorities::Ignored, Priorities::Weighted),
             max => Priorities::Strict(max),
@@ -28,9 +27,20 @@ pub(super) fn config(settings: &Settings, ttls: &Ttls, events: mpsc::Sender<Queu
         max_held: None,
         single_active: settings.single_active,
         activates_by_priority: settings.is_quorum(),
-    };
+    }
+}
+
+/// What a queue that is not loaded would report now, unless only a load can tell.
+pub(crate) fn counts_of_closed(settings: &Settings, closed: &ClosedCounts, now_ms: u64) -> Option<Stats> {
+    let is_valid =
+        !settings.is_stream && now_ms < closed.until_ms && closed.limits == policy(settings).limits();
+    is_valid.then(|| Stats { ready: closed.ready, delayed: closed.deferred, ..Stats::default() })
+}
+
+/// The queue's arguments and policy, as the gateway takes them. The engine limits the dead letters in transit.
+pub(super) fn config(settings: &Settings, ttls: &Ttls, events: mpsc::Sender<QueueEvent>) -> ConsumerConfig {
     ConsumerConfig {
-        policy,
+        policy: policy(settings),
         earlier_ttls: ttls.earlier.clone(),
         dead_letters: settings.dead_letters,
         ..ConsumerConfig::new(Kind::Amqp, move |event| drop(events.try_send(event)))

@@ -25,6 +25,7 @@ mod transient;
 mod ttls;
 mod writer;
 
+pub(crate) use engine::counts_of_closed;
 pub(crate) use placement::key_of;
 pub(crate) use registry::Owners;
 pub use ttls::declared_ttl;
