@@ -11,6 +11,7 @@ import pulsar
 import pytest
 
 from e2e.amqp.clients import Amqp
+from e2e.kafka.clients import Kafka
 from e2e.mixed.test_all_pairs import PROTOCOLS, TOPIC, Clients, expected
 from harness.names import TOPICS
 from harness.object_class import object_class
@@ -96,6 +97,25 @@ def test_a_burst_on_a_slow_link_is_sent_once(binary, store, tmp_path):
             send_burst(producer, 20)
             assert link.repeated <= link.carried / 10
             assert "uploads fill the link" in admin(server, "explain", "flood")
+
+
+def test_explain_names_the_settings_of_a_kafka_producer_that_waits_for_its_requests(binary, store, tmp_path):
+    with start(binary, tmp_path, store, "kafka") as server, Kafka(server.address_of("kafka")) as kafka:
+        topic = kafka.topic(1)
+        # The defaults of the Java client.
+        producer = kafka.producer(max_in_flight=5, batch_size=16_384)
+
+        def explained_under_load():
+            for _ in range(3000 - len(producer)):
+                producer.produce(topic, bytes(1000))
+            producer.poll(0)
+            return "batch.size" in admin(server, "explain", topic)
+
+        with store.slowed(0.1):
+            wait_until(explained_under_load, "explain names the client's settings")
+        producer.purge(in_flight=False)
+        producer.flush()
+        assert "Nothing holds back publishing" in admin(server, "explain", topic)
 
 
 def test_amqp_is_confirmed_by_a_slow_store_and_explain_names_it(binary, store, tmp_path):

@@ -1,5 +1,6 @@
 //! Collects the state of one topic that the rules read.
 
+use super::kafka_window;
 use crate::api::ApiError;
 use crate::backend::{Backend, make_exact};
 use crate::concurrent::join_all;
@@ -30,6 +31,8 @@ pub(super) struct Facts {
     pub(super) is_storage_stalled: bool,
     /// The state of the broker's write-ahead log, if the topic has the storage class `object`.
     pub(super) wal: Option<WalStats>,
+    /// The size of a batch, if Kafka producers are limited by their requests in flight.
+    pub(super) limited_batch_bytes: Option<u64>,
     /// The time of each subscription's oldest unacknowledged entry, if it could be read.
     oldest_ms: HashMap<SubscriptionName, u64>,
 }
@@ -47,7 +50,12 @@ impl Facts {
         let mut topic = backend.snapshot_of(name).await?;
         make_exact(backend, name, &mut topic).await;
         let rules: RulesSnapshot = backend.request(name, None, AdminRequest::Rules).await?;
+        let limited_batch_bytes = match rules.storage_class {
+            StorageClass::Object => Box::pin(kafka_window::limited_batch_bytes(backend, name, &topic)).await,
+            StorageClass::Bookkeeper => None,
+        };
         let mut facts = Self {
+            limited_batch_bytes,
             name: name.clone(),
             now_ms: backend.0.clock().wall_ms(),
             is_storage_stalled: is_stalled(backend, name, &topic).await?,

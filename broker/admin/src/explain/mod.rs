@@ -7,7 +7,7 @@
 //! | `groups` | the consumer groups of a topic |
 //! | `inventory` | AMQP queues and MQTT sessions |
 //! | `links` | the broken links between nodes |
-//! | `write_ahead_log` | a slow or failed object store |
+//! | `write_ahead_log`, `kafka_window` | a slow or failed object store; Kafka producers that wait for it |
 //! | `access` | rules and files that are open to others |
 //! | `streams` | AMQP streams that outlive their policy |
 //! | `doctor`, `topic_checks` | the checks of the cluster, and of a broker's topics |
@@ -19,6 +19,7 @@ pub(crate) mod doctor;
 mod facts;
 pub(crate) mod groups;
 pub(crate) mod inventory;
+mod kafka_window;
 pub(crate) mod links;
 mod producers;
 mod replication;

@@ -1,6 +1,7 @@
 //! Why producers are refused or slow.
 
 use super::facts::{Facts, STALL_TIME, finding};
+use super::kafka_window::REQUESTS_IN_FLIGHT;
 use super::write_ahead_log;
 use crate::human::{count, duration, size};
 use geminga_api::Finding;
@@ -13,8 +14,14 @@ use geminga_broker_rules::quota::RateScope;
 const FAILURE_SHOWN_MS: u64 = 60_000;
 
 pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
-    let causes =
-        [refused(facts), storage_fails(facts), store_is_slow(facts), throttled(facts), excluded(facts)];
+    let causes = [
+        refused(facts),
+        storage_fails(facts),
+        store_is_slow(facts),
+        throttled(facts),
+        window_is_full(facts),
+        excluded(facts),
+    ];
     let mut findings: Vec<_> = causes.into_iter().flatten().collect();
     if findings.is_empty() {
         let publishing = &facts.topic.publishing;
@@ -98,6 +105,17 @@ fn store_is_slow(facts: &Facts) -> Option<Finding> {
     let reason = write_ahead_log::describe(facts.wal.as_ref()?.slowness?);
     let text = format!("Each receipt waits for the object store, which is slow: {reason}.");
     Some(finding("object_store_slow", Warning, text, None))
+}
+
+fn window_is_full(facts: &Facts) -> Option<Finding> {
+    let batch_bytes = facts.limited_batch_bytes.filter(|_| !facts.is_storage_stalled)?;
+    let text = format!(
+        "Kafka producers are limited by their own {REQUESTS_IN_FLIGHT} requests in flight \
+         (max.in.flight.requests.per.connection), which each wait for the object store. A batch has {} on average. Set \
+         batch.size=1000000 and linger.ms=25 in the client, or use more partitions.",
+        size(batch_bytes)
+    );
+    Some(finding("kafka_requests_in_flight", Info, text, None))
 }
 
 fn throttled(facts: &Facts) -> Option<Finding> {
