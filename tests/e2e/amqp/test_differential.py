@@ -82,6 +82,10 @@ def consume_all(channel: Channel, queue: str) -> Any:
     count, tag = channel.depth(queue), channel.consume(queue, consumer_tag="tag")
     deliveries = channel.receive(count)
     channel.basic_cancel(tag)
+    # RabbitMQ deletes an auto-delete queue after its answer, but before the queue answers another request.
+    probe = Channel(channel.connection, confirms=False)
+    probe.exists(queue)
+    probe.close()
     return deliveries
 
 
