@@ -1,7 +1,7 @@
 """Compares the server's CPU time per message in a large and a small case of workloads whose cost must not grow.
 
-Each case has its own standalone server, and the two alternate after a warm-up. A missed target does not fail the command.
-Needs Linux, and a JDK 17 or newer with Maven.
+Each case has its own standalone server, and the two alternate after a warm-up. A second table has two workloads with other
+targets. A missed target does not fail the command. Needs Linux, Go, curl, and a JDK 17 or newer with Maven.
 """
 
 import subprocess
@@ -10,21 +10,23 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from statistics import median
 
 import pika
 
 from e2e.kafka.clients import Kafka
+from e2e.mqtt import wire
 from harness.ports import host_and_port
 from harness.waiting import wait_until
 
-from . import apache_kafka, geminga, machine
+from . import apache_kafka, cold_starts, geminga, machine
 from .comparison import main, row
 from .plan import SHORT, SMOKE, Plan
 from .service import Service
 
-PLAN = replace(SHORT, rounds=5, disk_gb=2)
+PLAN = replace(SHORT, rounds=5, disk_gb=15)
 # `--smoke` divides all sizes by this.
 SMOKE_DIVISOR = 100
 BINDING_CONNECTIONS = 16
@@ -77,6 +79,23 @@ def idle_partitions(service: Service, count: int) -> Iterator[Round]:
                 consumer.kill()
 
 
+@contextmanager
+def topic_names(qos: int, service: Service, count: int) -> Iterator[Round]:
+    def packet(number: int, level: int) -> bytes:
+        packet_id = wire.u16(number % 65_535 + 1) if level else b""
+        return wire.packet(wire.PUBLISH, wire.string(f"sensors/{number % count:02}") + packet_id + bytes(100), level << 1)
+
+    def publish(messages: int) -> None:
+        # The last message is always acknowledged, so that the round ends when all are stored.
+        sent = pool.submit(connection.sendall, b"".join([*(packet(it, qos) for it in range(1, messages)), packet(0, 1)]))
+        connection.read(len(wire.packet(wire.PUBACK, wire.u16(1))) * (messages if qos else 1))
+        sent.result()
+
+    with wire.Connection(service.address, 4) as connection, ThreadPoolExecutor(1) as pool:
+        connection.login("gateway")
+        yield publish
+
+
 @dataclass(frozen=True)
 class Cliff:
     title: str
@@ -88,6 +107,10 @@ class Cliff:
 
 
 CLIFFS = [
+    *(
+        Cliff(f"Topic names of one MQTT connection, QoS {qos}", "mqtt", partial(topic_names, qos), (16, 1), 50_000, ratio_max=1.2)
+        for qos in (0, 1)
+    ),
     Cliff("AMQP topic bindings `*.dev.N`", "amqp", topic_bindings, (20_000, 200), messages=5000, ratio_max=1.2),
     Cliff("Partitions of a Java consumer, one active", "kafka", idle_partitions, (1000, 10), messages=1000, ratio_max=1.5),
 ]
@@ -118,7 +141,9 @@ def measure(cliff: Cliff, binary: Path, plan: Plan, root: Path) -> str:
 
 def compare(binary: Path, plan: Plan, root: Path) -> str:
     header = ["| Workload | Sizes | Large, µs | Small, µs | Ratio (range of the rounds) | Target |", "|---|---|--:|--:|--:|---|"]
-    return "\n".join([*header, *(measure(cliff, binary, plan, root) for cliff in CLIFFS)])
+    costs = [*(measure(cliff, binary, plan, root) for cliff in CLIFFS), *cold_starts.priority_rows(binary, plan, root)]
+    others = [workload(binary, plan, root) for workload in (cold_starts.overview, cold_starts.offloaded_history)]
+    return "\n".join([*header, *costs, "", "| Workload | Result | Target |", "|---|---|---|", *others])
 
 
 if __name__ == "__main__":

@@ -112,7 +112,7 @@ class Runner:
             sides = []
             for binary in self.builds:
                 directory = stack.enter_context(self.directory("tiered"))
-                config = stack.enter_context(tiered.offloaded_topic(binary, directory, self.results.plan))
+                config, _ = stack.enter_context(tiered.offloaded_topic(binary, directory, self.results.plan))
                 sides.append(partial(cold_read, binary, directory, config))
             self.alternate(workload, sides)
 

@@ -46,8 +46,8 @@ def read_back(service: Service, plan: Plan) -> Sample:
 
 
 @contextmanager
-def offloaded_topic(binary: Path, directory: Path, plan: Plan) -> Iterator[Path]:
-    """Yields the configuration of a stopped server in `directory`, whose topic is only in the object store."""
+def offloaded_topic(binary: Path, directory: Path, plan: Plan) -> Iterator[tuple[Path, S3]]:
+    """Yields the configuration of a stopped server in `directory`, and the object store that alone has its topic."""
     os.environ.update(KEYS)
     store = S3(directory / "s3")
     config = directory / "server.toml"
@@ -71,6 +71,6 @@ def offloaded_topic(binary: Path, directory: Path, plan: Plan) -> Iterator[Path]
             service.request("PUT", f"{PATH}/offload", {"ledgerId": last + 1, "entryId": 0})
             wait_until(lambda: is_offloaded(service), "the offload", 120)
         wait_until(bookie_copies_are_released, "the release of the bookie's copies", 60)
-        yield config
+        yield config, store
     finally:
         store.stop()

@@ -13,9 +13,10 @@ const amqpScheme = "amqp://"
 
 // An amqpPublisher sends persistent messages to one queue, with confirms.
 type amqpPublisher struct {
-	channel *amqp.Channel
-	queue   string
-	payload []byte
+	channel    *amqp.Channel
+	queue      string
+	priorities int
+	payload    []byte
 	// One element for each unconfirmed message. The client reports confirms in the order of publishing.
 	window  chan *sample
 	pending sync.WaitGroup
@@ -32,7 +33,7 @@ func openChannel(url string) *amqp.Channel {
 }
 
 func newAMQPPublisher(o *options) *amqpPublisher {
-	p := &amqpPublisher{channel: openChannel(o.url), queue: o.topic, payload: make([]byte, o.size), window: make(chan *sample, o.window())}
+	p := &amqpPublisher{channel: openChannel(o.url), queue: o.topic, priorities: o.priorities, payload: make([]byte, o.size), window: make(chan *sample, o.window())}
 	rand.Read(p.payload)
 	check(p.channel.Confirm(false), "enable confirms")
 	go p.takeConfirms(p.channel.NotifyPublish(make(chan amqp.Confirmation, o.window())))
@@ -41,7 +42,14 @@ func newAMQPPublisher(o *options) *amqpPublisher {
 
 // declare creates the queue unless it exists, and returns its depth.
 func (p *amqpPublisher) declare() int {
-	queue, err := p.channel.QueueDeclare(p.queue, true, false, false, false, amqp.Table{amqp.QueueTypeArg: amqp.QueueTypeQuorum})
+	arguments := amqp.Table{amqp.QueueTypeArg: amqp.QueueTypeQuorum}
+	if p.priorities > 0 {
+		arguments[amqp.QueueTypeArg] = amqp.QueueTypeClassic
+	}
+	if p.priorities > 1 {
+		arguments["x-max-priority"] = p.priorities - 1
+	}
+	queue, err := p.channel.QueueDeclare(p.queue, true, false, false, false, arguments)
 	check(err, "declare the queue")
 	return queue.Messages
 }
@@ -62,7 +70,8 @@ func (p *amqpPublisher) send(number int, timed *sample) {
 	p.window <- timed
 	p.pending.Add(1)
 	binary.LittleEndian.PutUint64(p.payload, uint64(number))
-	check(p.channel.Publish("", p.queue, false, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: p.payload}), "publish")
+	message := amqp.Publishing{DeliveryMode: amqp.Persistent, Priority: uint8(number % max(p.priorities, 1)), Body: p.payload}
+	check(p.channel.Publish("", p.queue, false, false, message), "publish")
 }
 
 func (p *amqpPublisher) flush() {
@@ -83,8 +92,23 @@ func consumeAMQP(o *options) *subscription {
 	return s
 }
 
+// drainAMQP measures from the consumer's start, because a server may read the whole backlog when it opens the queue.
+func drainAMQP(o *options) result {
+	prepareHeap(o.heapMB)
+	awaitStart(o)
+	meter := startMeter(o.pids)
+	r := result{Topic: o.topic, Delivered: consumeAMQP(o).await(o.messages)}
+	r.usage = meter.stop()
+	_, err := openChannel(o.url).QueueDelete(o.topic, false, false, false)
+	check(err, "delete the queue")
+	return r.withRates(o, nil)
+}
+
 // runAMQP deletes the queue at the end, unless the mode is fill.
 func runAMQP(o *options) result {
+	if o.mode == "drain" {
+		return drainAMQP(o)
+	}
 	began := time.Now()
 	publisher := newAMQPPublisher(o)
 	depth := publisher.declare()

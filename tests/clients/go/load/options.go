@@ -20,6 +20,7 @@ const help = `Runs one workload through Pulsar's Go client, franz-go, amqp091-go
   load -mode drain -topic t -messages 1000        consume it
   load -url kafka://127.0.0.1:9092 -topics 100    Kafka protocol: one topic with 100 partitions
   load -url amqp://127.0.0.1:5672                 AMQP: a quorum queue, deleted at the end unless -mode is fill
+  load -url amqp://127.0.0.1:5672 -priorities 10  AMQP: a classic queue, and messages with each priority in turn
   load -url nsq://127.0.0.1:4150 -batch           NSQ: MPUB commands of 100 messages
   load -url file:///var/tmp -rate 1000            no server: synced writes to a file in this directory
 
@@ -31,6 +32,7 @@ creation of producers and consumers. Latency is counted from the intended send t
 type options struct {
 	url, mode, topic, caFile, tokenFile                                     string
 	size, messages, topics, subscriptions, consumers, keys, slowest, heapMB int
+	priorities                                                              int
 	seconds, rate                                                           float64
 	batch, share, wait                                                      bool
 	pids                                                                    []int
@@ -52,6 +54,7 @@ func parseOptions() *options {
 	flag.IntVar(&o.subscriptions, "subscriptions", 0, "subscriptions of the topic (default 1 for fill and drain)")
 	flag.IntVar(&o.consumers, "consumers", 1, "consumers per subscription")
 	flag.IntVar(&o.keys, "keys", 0, "distinct message keys; makes the subscriptions Key_Shared instead of Shared")
+	flag.IntVar(&o.priorities, "priorities", 0, "use a classic AMQP queue with this many priorities; 1 is a plain queue")
 	flag.IntVar(&o.slowest, "slowest", 0, "with -rate, list this many of the slowest sends with their wall-clock times")
 	flag.IntVar(&o.heapMB, "heap-mb", 128, "megabytes that this program may allocate between garbage collections, at least")
 	flag.BoolVar(&o.share, "share", false, "consume a new Kafka topic through a share group")
@@ -102,8 +105,10 @@ func (o *options) validate() {
 		fail("-share needs a Kafka URL")
 	case o.isKafka() && (o.mode != "publish" || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
 		fail("a Kafka URL takes no -mode, -consumers or -keys, and at most one subscription")
-	case o.isAMQP() && (o.mode == "drain" || o.batch || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
-		fail("an AMQP URL takes no -mode drain, -batch, -topics, -consumers or -keys, and at most one subscription")
+	case o.priorities != 0 && (!o.isAMQP() || o.priorities < 0 || o.priorities > 256):
+		fail("-priorities needs an AMQP URL, and is at most 256")
+	case o.isAMQP() && (o.batch || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
+		fail("an AMQP URL takes no -batch, -topics, -consumers or -keys, and at most one subscription")
 	case o.isNSQ() && (o.mode != "publish" || o.batch && o.rate > 0 || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
 		fail("an NSQ URL takes no -mode, -batch with -rate, -topics, -consumers or -keys, and at most one subscription")
 	case o.isFile() && (o.rate <= 0 || o.size > blockSize || o.batch || o.topics > 1 || o.subscriptions > 0):
