@@ -21,7 +21,7 @@ from .management import ALL, Api
 
 # Any role may call these. They show only what it has access to.
 OPEN = (
-    r"overview|whoami|cluster-name|health/.*|vhosts|queues(/detailed)?|exchanges|bindings|policies"
+    r"overview|whoami|cluster-name|health/.*|vhosts|queues(/detailed)?|unloaded-queues|exchanges|bindings|policies"
     r"|connections(/username/.*)?|channels|consumers"
 )
 EMPTY = r".*(parameters|operator-policies|-limits|topic-permissions|feature-flags).*|extensions"

@@ -7,6 +7,7 @@ The clients keep the session state that the specification requires and nothing m
 import itertools
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from typing import Any
 
 from e2e.disruptions import Disruptions, Publisher, Worker
 from harness.cluster import BROKERS, Cluster
@@ -95,11 +96,13 @@ class Rerouting(Disruptions):
     counts = itertools.cycle([4, 1, 3, 2])
 
     def under_load(self, event: Callable[[], None]) -> None:
-        def rest(method: str, path: str) -> object:
+        def rest(method: str, path: str) -> Any:
             return self.cluster.rest(BROKERS[0], method, f"/admin/v2/{path}")
 
         def during_a_change() -> None:
-            routing.request(rest, "public/default", next(self.counts))
+            # On the storage class `object`, there is only one.
+            partitions = rest("GET", "persistent/public/default/mqtt/partitions")["partitions"]
+            routing.request(rest, "public/default", min(next(self.counts), partitions))
             event()
 
         super().under_load(during_a_change)

@@ -29,6 +29,7 @@ def retained(client: Client, topic_filter: str, count: int) -> dict[str, bytes]:
     return {message.topic: message.payload for message in (client.message() for _ in range(count))}
 
 
+@pytest.mark.needs_bookies
 def test_a_new_namespace_uses_one_partition_and_grows_without_a_disconnect(server: Server, namespace: str) -> None:
     with Mqtt(server.address) as mqtt, ThreadPoolExecutor() as pool:
         login = (namespace, "none")
@@ -89,6 +90,7 @@ def test_retained_messages_follow_their_names(server: Server, namespace: str) ->
             assert retained(mqtt.client(login=login), name, 1) == {name: payload}
 
 
+@pytest.mark.needs_bookies
 @pytest.mark.parametrize("value", ["0", "5", "many"])
 def test_an_impossible_number_is_refused(server: Server, namespace: str, value: str) -> None:
     with Mqtt(server.address) as mqtt:
@@ -96,3 +98,31 @@ def test_an_impossible_number_is_refused(server: Server, namespace: str, value: 
     with pytest.raises(HTTPError) as refusal:
         server.rest("PUT", f"namespaces/{namespace}/property/mqtt.active-partitions/{value}")
     assert b"from 1 to 4" in refusal.value.read()
+
+
+def test_only_the_broker_changes_the_routing(server: Server, namespace: str) -> None:
+    with Mqtt(server.address) as mqtt:
+        mqtt.client(login=(namespace, "none"))
+    path = f"persistent/{namespace}/mqtt/properties"
+    for request in (("PUT", path, {"mqtt.routing": "{}"}), ("DELETE", f"{path}?key=mqtt.routing")):
+        with pytest.raises(HTTPError) as refusal:
+            server.rest(*request)
+        assert b"mqtt.active-partitions" in refusal.value.read()
+
+
+def test_a_newer_retained_message_does_not_replace_an_unacknowledged_one(server: Server, namespace: str) -> None:
+    login = (namespace, "none")
+    routing.request(server.rest, namespace, 4)
+    with Mqtt(server.address) as mqtt:
+        publisher = mqtt.client(login=login)
+        for name in NAMES:
+            publisher.publish(name, b"0", retain=True)
+        with wire.Connection(server.address, 5, login) as slow:
+            slow.login("slow", persistent=True)
+            slow.subscribe("sensor/#", 1)
+            assert {slow.delivery().topic for _ in NAMES} == set(NAMES)
+        for name in NAMES:
+            publisher.publish(name, b"1", b"2", retain=True)
+        routing.change(server.rest, namespace, 1)
+        resumed = mqtt.client("slow", persistent=True, login=login)
+        assert resumed.receive(2 * len(NAMES)) == [b"1", b"2"] * len(NAMES)

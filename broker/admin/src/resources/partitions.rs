@@ -1,6 +1,6 @@
 //! Partitioned topics: their partition count, creation, growth and deletion.
 
-use super::properties::refuse_shadow_topic;
+use super::properties::check_topic_properties;
 use super::topic_path;
 use super::topics::{DELETE_SCHEMA, FORCE, or_unused, partitions, partitions_of};
 use crate::api::ApiError;
@@ -172,7 +172,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
         return Err(RestError::new(StatusCode::NOT_ACCEPTABLE, MORE_THAN_0));
     }
     let count = u32::try_from(count).unwrap_or(u32::MAX);
-    refuse_shadow_topic(&properties)?;
+    check_topic_properties(&properties)?;
     let created_ms = Some(rest.clock.wall_ms());
     let record = catalog::PartitionedTopicMetadata::new(count, created_ms, properties);
     rest.namespaces.create_partitioned_record(topic, &record, None).await?;

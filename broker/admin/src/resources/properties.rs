@@ -9,7 +9,7 @@ use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_catalog::reserved::{
-    MQTT_ACTIVE_PROPERTY, MQTT_COUNT_PROPERTY, MQTT_PARTITIONS_MAX, MQTT_TOPIC,
+    MQTT_ACTIVE_PROPERTY, MQTT_COUNT_PROPERTY, MQTT_PARTITIONS_MAX, MQTT_ROUTING_PROPERTY, MQTT_TOPIC,
 };
 use geminga_broker_catalog::{Policies, TopicRecord};
 use geminga_common::metadata::cluster_level::Level;
@@ -130,10 +130,19 @@ async fn remove_from_topic(rest: &Rest, req: &Request, KnownTopic(topic): &Known
     change_topic(rest, topic, Properties::new(), req.query(KEY)).await
 }
 
-/// Refuses the property with which Pulsar's clients make a topic the shadow of another.
-pub(super) fn refuse_shadow_topic(properties: &Properties) -> RestResult<()> {
+/// Refuses the property with which Pulsar's clients make a topic the shadow of another, and MQTT's routing.
+pub(super) fn check_topic_properties(properties: &Properties) -> RestResult<()> {
     if properties.contains_key("PULSAR.SHADOW_SOURCE") {
         return Err(RestError::not_implemented("shadow topics"));
+    }
+    properties.keys().try_for_each(|key| refuse_routing(key))
+}
+
+fn refuse_routing(key: &str) -> RestResult<()> {
+    if key == MQTT_ROUTING_PROPERTY {
+        let text =
+            format!("only the broker changes {key}. Set the namespace property {MQTT_ACTIVE_PROPERTY}");
+        return Err(RestError::precondition(text));
     }
     Ok(())
 }
@@ -144,7 +153,8 @@ async fn change_topic(
     added: Properties,
     removed: Option<&str>,
 ) -> RestResult {
-    refuse_shadow_topic(&added)?;
+    check_topic_properties(&added)?;
+    removed.map_or(Ok(()), refuse_routing)?;
     let change = |map: &mut Properties| {
         map.extend(added.clone());
         map.remove(removed.unwrap_or_default());

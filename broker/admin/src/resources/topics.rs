@@ -77,7 +77,7 @@ async fn list_in_bundle(
 async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     rest.namespaces.live_policies(topic.namespace())?;
     let properties = req.properties()?;
-    super::properties::refuse_shadow_topic(&properties)?;
+    super::properties::check_topic_properties(&properties)?;
     let local = topic.local();
     match (topic.partition_index(), rest.namespaces.partition_count(topic)) {
         (None, Some(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// How long a broker may read its unloaded topics. The others are loaded.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The queues that have not answered by then count as down.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Loading this many queues costs less than asking all brokers.
 const LOADED_MAX: usize = 8;
 
@@ -68,7 +70,15 @@ async fn unloaded(rest: &Rest, hosts: &[Management]) -> HashMap<TopicName, Close
 pub(super) async fn add(rest: &Rest, hosts: &[Management], queues: &mut [Value]) {
     let asks_brokers = queues.len() > LOADED_MAX && rest.forwarder.core.has_level(Level::QUEUE_COUNTS);
     let closed = if asks_brokers { Box::pin(unloaded(rest, hosts)).await } else { HashMap::new() };
-    for host in hosts {
-        Box::pin(amqp::Queues(host).add_counts(queues, &closed)).await;
+    let count = async {
+        for host in hosts {
+            Box::pin(amqp::Queues(host).add_counts(queues, &closed)).await;
+        }
+    };
+    if tokio::time::timeout(COUNT_TIMEOUT, count).await.is_err() {
+        queues
+            .iter_mut()
+            .filter(|queue| queue["state"].is_null())
+            .for_each(|queue| queue["state"] = "down".into());
     }
 }

@@ -112,7 +112,8 @@ async fn read_again(cx: &Context, flight: &Flight) -> Result<Option<Arc<Stored>>
             let routing = cx.log.routing().await?;
             let partition = routing.partition_of(topic);
             let is_same = |it: &Arc<Stored>| {
-                it.index == Stored::IMPORTED || (partition, it.index) == (flight.partition, flight.index)
+                let has_moved = it.index == flight.index | Stored::IMPORTED;
+                has_moved || (partition, it.index) == (flight.partition, flight.index)
             };
             return Ok(cx
                 .log

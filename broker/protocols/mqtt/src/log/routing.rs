@@ -48,7 +48,9 @@ impl Routing {
     pub(super) fn of(properties: &Properties, partitions: u32) -> Self {
         let stored =
             properties.get(MQTT_ROUTING_PROPERTY).and_then(|it| serde_json::from_str::<Self>(it).ok());
-        stored.filter(|it| (1..=partitions).contains(&it.active)).unwrap_or_else(|| Self::first(partitions))
+        let is_valid =
+            |it: &Self| (1..=partitions).contains(&it.active) && it.starts.len() <= partitions as usize;
+        stored.filter(is_valid).unwrap_or_else(|| Self::first(partitions))
     }
 
     pub(super) fn store(&self, properties: &mut Properties) {
@@ -81,6 +83,7 @@ mod tests {
             r#"{"generation":2,"active":1,"is_changing":false,"starts":[5,0]}"#
         );
         assert_eq!(Routing::of(&properties, 2), routing);
+        assert_eq!(Routing::of(&properties, 1), Routing::first(1), "it has too many starts");
         assert_eq!(partition_of("hello", 4), 0x248b_fa47 % 4);
     }
 }

@@ -76,8 +76,13 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// The index of a retained message that has come from another partition. It precedes all messages of the generation.
-    pub(crate) const IMPORTED: u64 = u64::MAX;
+    /// Set in the index of a retained message that has come from another partition. The other bits are its index there.
+    pub(crate) const IMPORTED: u64 = 1 << 63;
+
+    /// If so, it precedes all messages of the generation.
+    pub(crate) fn is_imported(&self) -> bool {
+        self.index & Self::IMPORTED != 0
+    }
 }
 
 /// The result of a read.

@@ -55,7 +55,7 @@ impl Scans {
     pub(crate) fn fill(&mut self, scan: &Scan, page: RetainedPage) {
         if self.queue.front() == Some(scan) {
             let below = index_of(&scan.below, scan.partition);
-            let is_earlier = |stored: &Arc<Stored>| stored.index < below || stored.index == Stored::IMPORTED;
+            let is_earlier = |stored: &Arc<Stored>| stored.index < below || stored.is_imported();
             self.page = page.messages.into_iter().filter(is_earlier).collect();
             self.resume = page.resume.map(|name| name.to_string());
             if self.page.is_empty() {

@@ -26,6 +26,10 @@ impl Generation {
         if self.number > routing.generation {
             return Some(Routing::changing(self.number, self.active, partitions));
         }
+        if self.number > 0 && self.number == routing.generation && self.active != routing.active {
+            // The rolled-back metadata has used the number again, for another change.
+            return Some(Routing::changing(self.number.saturating_add(1), routing.active, partitions));
+        }
         let is_behind = self.number < routing.generation || self.is_sealed;
         (is_behind && !routing.is_changing)
             .then(|| Routing::changing(routing.generation, routing.active, partitions))
@@ -56,4 +60,20 @@ impl Generation {
 /// The active partitions share the limits of all.
 pub(super) fn shares(partitions: u32, active: u32) -> usize {
     partitions.div_ceil(active.max(1)) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_routing_that_disagrees_is_repaired() {
+        let own = Generation { number: 2, active: 4, is_sealed: false };
+        for (generation, active, expected) in
+            [(2, 4, None), (1, 1, Some((2, 4))), (2, 3, Some((3, 3))), (3, 1, Some((3, 1)))]
+        {
+            let routing = Routing { generation, ..Routing::first(active) };
+            assert_eq!(own.repair(&routing, 4).map(|it| (it.generation, it.active)), expected);
+        }
+    }
 }

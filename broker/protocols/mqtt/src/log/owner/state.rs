@@ -6,7 +6,7 @@
 //! | `g` | a [`Generation`]; only from cluster level 8 on |
 //! | `h`, shard (4 bytes) | a [`ShardHold`] |
 //! | `p`, producer (8 bytes) | its stored sequences; see `producers` |
-//! | `r`, topic name | the index (8 bytes; all ones if it has come from another partition), then the retained entry |
+//! | `r`, topic name | the index (8 bytes; with the top bit if it has come from another partition), then the retained entry |
 //!
 //! Numbers are big endian. A crash may keep only the first rows of a checkpoint. That is harmless, because `c` is
 //! written last and replaying an entry twice changes nothing.
@@ -188,7 +188,7 @@ impl State {
         if !self.is_sealed_for(number) {
             return Some(());
         }
-        part.entries.iter().for_each(|it| self.retained.apply(Stored::IMPORTED, &it.entry));
+        part.entries.iter().for_each(|it| self.retained.apply(it.index | Stored::IMPORTED, &it.entry));
         part.producers.iter().try_for_each(|row| self.producers.import(row))
     }
 
