@@ -62,7 +62,10 @@ def remove_a_bookie(release):
         run(*release.upgrade("--set=bookie.replicas=4", *WAIT))
         request(f"{release.http}/admin/v2/namespaces/public/default/unload", "PUT")
         refused("which is not drained", *release.upgrade("--set=bookie.replicas=3"))
-        print(run(ROOT / "deploy/helm/remove-bookies", release.name, release.namespace, 3, f"--http={release.http}"))
+        remove = [ROOT / "deploy/helm/remove-bookies", release.name, release.namespace]
+        refused("are cancelled", *remove, 2, f"--http={release.http}")
+        assert {it["state"] for it in release.admin("bookies", "list")} == {"writable"}
+        print(run(*remove, 3, f"--http={release.http}"))
         assert [it["bookieId"] for it in release.admin("bookies", "list")] == list(release.pods("bookie")) == BOOKIES
         assert "bookie-3" not in run(*release.kubectl, "get", "persistentvolumeclaims")
 

@@ -83,6 +83,12 @@ def test_chart_manifests(flags, text, is_present):
     assert (text in run("helm", "template", "geminga", CHART, SECURE, *flags.split())) == is_present
 
 
+def test_the_check_of_an_upgrade_sees_the_brokers_listeners():
+    tools.require("helm")
+    flags = ["--set=kafka.enabled=true,kafka.listeners={wrong}", "--show-only=templates/check-config.yaml"]
+    assert 'GEMINGA_BROKER_KAFKA_LISTENERS="wrong"' in run("helm", "template", "geminga", CHART, TRIAL, *flags)
+
+
 @pytest.mark.parametrize("release", ["0.2", "0.3"])
 def test_the_values_of_earlier_charts_still_render(release, tmp_path):
     """As with --reuse-values, the keys that this chart has added are missing."""
