@@ -76,7 +76,7 @@ def overview(binary: Path, plan: Plan, root: Path) -> str:
 
 def parallel_gets(store: S3) -> float:
     """Reads all objects in ranges, and returns the MB per second."""
-    sizes = store.listed()
+    sizes: dict[str, int] = store.listed()
 
     def get(part: tuple[str, int]) -> None:
         name, start = part

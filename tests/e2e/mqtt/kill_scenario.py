@@ -125,8 +125,8 @@ def run(cluster: Cluster, mqtt: Mqtt, kills: int) -> None:
 
     with Rerouting(cluster, devices, online + group, caught_up) as disruptions:
         disruptions.run(kills)
-    with Disruptions(cluster, [], [offline], lambda: have_all([offline], devices)) as disruptions:
-        disruptions.settle()
+    with Disruptions(cluster, [], [offline], lambda: have_all([offline], devices)) as quiet:
+        quiet.settle()
     for device in devices:
         expected = payloads(device.sent)
         for subscriber in (*online, offline):
