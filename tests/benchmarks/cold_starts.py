@@ -10,6 +10,7 @@ from statistics import median
 import pika
 
 from e2e.tiering.s3 import KEYS, S3
+from harness import tools
 from harness.ports import host_and_port
 
 from . import geminga, load, tiered
@@ -76,22 +77,24 @@ def overview(binary: Path, plan: Plan, root: Path) -> str:
 
 def parallel_gets(store: S3) -> float:
     """Reads all objects in ranges, and returns the MB per second."""
-    sizes: dict[str, int] = store.listed()
+    sizes: dict[str, int] = {name: (store.root / "objects" / name).stat().st_size for name in store.ledger_objects()}
 
     def get(part: tuple[str, int]) -> None:
         name, start = part
         login = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(KEYS.values())]
+        login += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
         wanted = ["--range", f"{start}-{start + GET_BYTES - 1}", f"http://127.0.0.1:{store.port}/{name}"]
         subprocess.run(["curl", "--silent", "--fail", "--output", "/dev/null", *login, *wanted], check=True)
 
-    parts = [(name, start) for name in store.ledger_objects() for start in range(0, sizes[name], GET_BYTES)]
+    parts = [(name, start) for name, size in sizes.items() for start in range(0, size, GET_BYTES)]
     begun = time.monotonic()
     with ThreadPoolExecutor(GETS) as pool:
         list(pool.map(get, parts))
-    return sum(sizes[name] for name in store.ledger_objects()) / 1e6 / (time.monotonic() - begun)
+    return sum(sizes.values()) / 1e6 / (time.monotonic() - begun)
 
 
 def offloaded_history(binary: Path, plan: Plan, root: Path) -> str:
+    tools.install_s3_server()
     directory = Path(tempfile.mkdtemp(dir=root))
     consumed, fetched = [], []
     with tiered.offloaded_topic(binary, directory, plan) as (config, store):

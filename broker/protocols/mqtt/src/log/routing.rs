@@ -28,7 +28,7 @@ pub(crate) struct Routing {
     pub(crate) generation: u32,
     /// Names are spread over this many partitions, from the first on.
     pub(super) active: u32,
-    /// Set until all partitions have entered the generation. Publishers wait meanwhile.
+    /// Publishers wait while this is set, until all partitions have entered the generation.
     pub(super) is_changing: bool,
     /// The end of each partition when the generation began. Its messages follow those below.
     pub(crate) starts: Vec<u64>,
