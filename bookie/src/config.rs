@@ -1,5 +1,7 @@
 //! Settings of a bookie's storage engine (the store). The clock and the disk are passed separately.
 
+use crate::shard_map::SHARDS_MAX;
+use geminga_common::metadata::cluster_level::Level;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,10 +16,13 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Name of the cluster, at most 255 bytes. A store that was created for another cluster does not open.
     pub cluster: String,
-    /// Number of shards, 1 to 64; fixed when the store is created. Each shard has its own journal, write
-    /// cache and segments. A ledger belongs to shard `ledger id % shards`. Memory settings are totals over
+    /// Number of shards, 1 to 64. Each shard has its own journal, write cache and segments. Memory settings are totals over
     /// all shards.
     pub shards: u16,
+    /// Whether `shards` applies only to a new store, so that an existing one keeps its number.
+    pub keeps_shards: bool,
+    /// Whether a store with fewer shards gets the missing ones, instead of being refused. Release 0.3 cannot open it afterwards.
+    pub may_add_shards: bool,
     /// Additional data directories, for the shards after the first. Their number and order are fixed when the
     /// store is created.
     pub more_data_dirs: Vec<PathBuf>,
@@ -133,6 +138,8 @@ impl Config {
             data_dir,
             cluster: cluster.to_owned(),
             shards: 1,
+            keeps_shards: false,
+            may_add_shards: false,
             more_data_dirs: Vec::new(),
             journal_dirs: Vec::new(),
             journal_in_flight: 4,
@@ -178,9 +185,24 @@ impl Config {
         std::iter::once(&self.data_dir).chain(&self.more_data_dirs).chain(&self.journal_dirs)
     }
 
-    /// The numbers of shards, data directories and separate journal directories, in that order.
-    pub(crate) fn layout(&self) -> (u16, u16, u16) {
-        (self.shards, 1 + self.more_data_dirs.len() as u16, self.journal_dirs.len() as u16)
+    /// The numbers of data directories and of separate journal directories.
+    pub(crate) fn directory_counts(&self) -> (u16, u16) {
+        (1 + self.more_data_dirs.len() as u16, self.journal_dirs.len() as u16)
+    }
+
+    /// The fewest shards that use all directories.
+    #[must_use]
+    pub fn shards_min(&self) -> u16 {
+        let (data_dirs, journal_dirs) = self.directory_counts();
+        data_dirs.max(journal_dirs)
+    }
+
+    /// Keeps the store usable by the previous release, with the same settings, until the cluster level is raised.
+    pub fn apply_level(&mut self, level: Level) {
+        self.may_add_shards = level >= Level::ADDED_SHARDS;
+        if self.keeps_shards && !self.may_add_shards {
+            self.shards = self.shards_min();
+        }
     }
 
     /// Maximum size of a journal batch (one write) in bytes, unless a single record is larger.
@@ -234,7 +256,7 @@ impl Config {
             (self.shrink_bytes >= 4096, "shrink_bytes must be at least 4096"),
             (self.segment_files >= 1, "segment_files must be at least 1"),
             (self.merge_count >= 2, "merge_count must be at least 2"),
-            ((1..=64).contains(&self.shards), "shards must be 1 to 64"),
+            ((1..=SHARDS_MAX).contains(&self.shards), "shards must be 1 to 64"),
             (
                 self.more_data_dirs.len() < usize::from(self.shards)
                     && self.journal_dirs.len() <= usize::from(self.shards),
@@ -262,8 +284,8 @@ impl Config {
     }
 
     /// The settings of one shard, with memory and reserves divided by the number of shards.
-    pub(crate) fn share(&self) -> std::sync::Arc<Self> {
-        let n = usize::from(self.shards);
+    pub(crate) fn share(&self, shards: u16) -> std::sync::Arc<Self> {
+        let n = usize::from(shards);
         std::sync::Arc::new(Self {
             write_cache: (self.write_cache / n).max(4096),
             block_cache: self.block_cache / n,

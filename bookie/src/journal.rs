@@ -59,7 +59,7 @@ pub(crate) fn prepare(
 
 /// The store id and shard that the headers of this shard's journal files must contain.
 pub(crate) fn owner(place: &ShardPaths, store: u64) -> Owner {
-    Owner { store, shard: place.shard, shards: place.shards }
+    Owner { store, shard: place.shard, shards: place.map.initial }
 }
 
 /// Path of a journal file. Its name is `made`, the generation number that it had when it was created.

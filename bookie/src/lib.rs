@@ -17,6 +17,7 @@
 //! | `shard` | the state machine: admission, write cache, batches, flush plans (no I/O) |
 //! | `journal` | journal files, bulk files and replay |
 //! | `segments` | writing and reading segment files |
+//! | `shard_map` | which shard a ledger belongs to |
 //! | `manifest` | segment list, ledger states and the journal mark, in redb |
 //! | `query` | reads, ledger tails and ledger stats |
 //! | [`inspect`] | offline inspection |
@@ -42,6 +43,7 @@ mod query;
 mod segments;
 pub mod service;
 mod shard;
+mod shard_map;
 #[cfg(any(test, feature = "test-util"))]
 pub mod single_threaded;
 mod stats;
@@ -58,4 +60,5 @@ pub use metrics::add_metrics;
 pub use stats::StoreStats;
 pub use store::{
     Accepted, LossFindings, LossView, Losses, Lost, OpenError, Progress, StoreIdentity, identify_store,
+    stored_shards,
 };

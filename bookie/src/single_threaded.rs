@@ -39,7 +39,7 @@ impl Steps {
     }
 
     fn of(&self, ledger: LedgerId) -> &Store {
-        &self.stores[(ledger.0 % self.stores.len() as u64) as usize]
+        &self.stores[self.stores[0].shard_of(ledger)]
     }
 
     /// Submits an add; `done` gets the result. Returns false, without calling `done`, if the write cache or

@@ -22,6 +22,8 @@ from .waiting import TIMEOUT_S, WaitTimeout, wait_until
 
 CLUSTER = "local"  # The name that `geminga cluster` and the audit program use.
 BROKERS = ["broker-0", "broker-1"]
+# Tests look for a bookie's files, whose place would otherwise depend on the machine.
+ONE_SHARD = {"GEMINGA_BOOKIE_STORE_SHARDS": "1"}
 
 
 class Broker(NamedTuple):
@@ -54,7 +56,7 @@ class Cluster:
         self.binary, self.directory = os.path.abspath(binary), Path(directory).absolute()
         self.etcd = os.path.abspath(etcd or tools.etcd())
         self.name, self.bookies, self.broker_ports = name, bookies, list(dict.fromkeys(broker_ports))
-        self.settings = object_class("broker", directory) | dict(settings or {})
+        self.settings = ONE_SHARD | object_class("broker", directory) | dict(settings or {})
         self.config_flags = ["--config", os.path.abspath(config)] if config else []
         self.running: dict[str, subprocess.Popen[str]] = {}  # The child processes.
         self.ports: dict[tuple[str, str], int] = defaultdict(self.unused_port)

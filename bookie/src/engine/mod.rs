@@ -118,8 +118,7 @@ struct Core {
 /// task group that it was opened in.
 #[derive(Clone)]
 pub struct Bookie {
-    /// The store's shards, each with its own journal and segments. A ledger belongs to shard
-    /// `ledger id % shards`.
+    /// The store's shards, each with its own journal and segments.
     shards: Arc<[Arc<Core>]>,
     node: Arc<SharedStatus>,
 }
@@ -166,7 +165,7 @@ impl Bookie {
     }
 
     fn of(&self, ledger: LedgerId) -> &Arc<Core> {
-        &self.shards[(ledger.0 % self.shards.len() as u64) as usize]
+        &self.shards[self.shards[0].store.shard_of(ledger)]
     }
 
     /// The bookie's name, which stays the same across restarts.

@@ -231,6 +231,7 @@ pub(crate) fn decode_entry(f: &mut Fields<'_>, whole: &Bytes) -> Option<Entry> {
 pub(crate) struct Owner {
     pub(crate) store: u64,
     pub(crate) shard: u16,
+    /// The number of shards with which the store was created.
     pub(crate) shards: u16,
 }
 

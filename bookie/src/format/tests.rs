@@ -8,6 +8,7 @@ use super::segment::{self, Block, Footer, OpenBlock, Run};
 use super::{cluster_id, rollback_counter};
 use crate::manifest::{decode_segment, encode_segment};
 use crate::segments::SegmentRow;
+use crate::shard_map::{Increase, ShardMap};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
@@ -96,7 +97,11 @@ fn golden() -> Vec<(&'static str, Vec<u8>)> {
     let (batch, end) = batch();
     let store = 0x1122;
     let cluster = "c".to_owned();
-    let format = Format { version: 2, store, cluster, shards: 3, data_dirs: 2, journal_dirs: 1 };
+    let format =
+        Format { version: 2, store, cluster, shards: ShardMap::new(3), data_dirs: 2, journal_dirs: 1 };
+    let shards = ShardMap { initial: 3, increases: vec![Increase { above: LedgerId(9), shards: 5 }] };
+    let grown = Format { version: 4, shards, ..format.clone() };
+    assert_eq!(Format::decode(&grown.encode()).as_ref(), Ok(&grown));
     let incarnation = Incarnation(3);
     let data_loss = true;
     let journaled = true;
@@ -122,6 +127,7 @@ fn golden() -> Vec<(&'static str, Vec<u8>)> {
         ("segment row", encode_segment(&segment_row())),
         ("SEEN", rollback_counter::encode(5, "b1")),
         ("CLUSTER", cluster_id::encode(0x1122)),
+        ("FORMAT with added shards", grown.encode()),
     ]
 }
 
@@ -258,12 +264,18 @@ fn a_block_of_a_bulk_file_is_verified_by_its_entries() {
 
 #[test]
 fn a_newer_format_is_recognised_whatever_follows() {
-    let mut newer =
-        Format { version: 2, store: 1, cluster: "c".to_owned(), shards: 1, data_dirs: 1, journal_dirs: 0 }
-            .encode();
-    newer[8] = 4;
+    let mut newer = Format {
+        version: 2,
+        store: 1,
+        cluster: "c".to_owned(),
+        shards: ShardMap::new(1),
+        data_dirs: 1,
+        journal_dirs: 0,
+    }
+    .encode();
+    newer[8] = 5;
     newer.truncate(13);
-    assert_eq!(Format::decode(&newer), Err(FormatError::Newer(4)));
+    assert_eq!(Format::decode(&newer), Err(FormatError::Newer(5)));
 }
 
 /// Format version 1 stays readable.
@@ -275,7 +287,8 @@ fn the_first_version_is_read() {
         (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
     };
     let format = Format::decode(&bytes("FORMAT")).unwrap();
-    let layout = (format.store, &*format.cluster, format.shards, format.data_dirs, format.journal_dirs);
+    let layout =
+        (format.store, &*format.cluster, format.shards.count(), format.data_dirs, format.journal_dirs);
     assert_eq!(layout, (0x1122, "c", 1, 1, 0));
     let identity = Identity::decode(&bytes("IDENTITY")).unwrap();
     assert_eq!((identity.incarnation, identity.boot, identity.shard), (Incarnation(3), 4, 0));

@@ -13,6 +13,7 @@ mod tests;
 use crate::format::identity::{Format, FormatError, Identity};
 use crate::manifest::Content;
 use crate::segments::HandleCache;
+use crate::shard_map::ShardMap;
 use crate::store::{OpenError, ShardPaths, accepted_losses, check_directories, read_file, shard_paths};
 use geminga_common::disk::Disk;
 use geminga_common::error::{Code, Coded};
@@ -141,7 +142,7 @@ pub fn inspect(
     part: Part,
     out: &mut dyn Write,
 ) -> Result<Findings, InspectError> {
-    let mut config = store_in(dirs);
+    let config = store_in(dirs);
     let held = HandleCache::new(disk.clone(), &config);
     let disk = &**disk;
     let _locks = lock(disk, &config)?;
@@ -154,13 +155,18 @@ pub fn inspect(
     let mut report = Report { disk, held, part, out, findings: Vec::new() };
     let id = match &format {
         Some(f) => {
-            config.shards = f.shards;
             match check_directories(disk, &config, f) {
                 // Ignore a disk error here: the inspection below reports unreadable files as problems.
                 Ok(()) | Err(OpenError::Disk(_)) => {}
                 Err(error) => return Err(InspectError::Directories(error)),
             }
-            writeln!(report.out, "store {:016x} of cluster {}, {} shards", f.store, f.cluster, f.shards)?;
+            writeln!(
+                report.out,
+                "store {:016x} of cluster {}, {} shards",
+                f.store,
+                f.cluster,
+                f.shards.count()
+            )?;
             f.store
         }
         None => {
@@ -168,8 +174,9 @@ pub fn inspect(
             first_identity(disk, dirs).map_or(0, |identity| identity.store)
         }
     };
-    for place in shard_paths(&config) {
-        let other = |ledger: LedgerId| ledger.0 % u64::from(place.shards) != u64::from(place.shard);
+    let map = format.map_or(ShardMap::new(1), |format| format.shards);
+    for place in shard_paths(&config, &map) {
+        let other = |ledger: LedgerId| map.shard_of(ledger) != usize::from(place.shard);
         if !matches!(part, Part::Ledger(ledger) if other(ledger)) {
             report.place(&place, id)?;
         }
@@ -183,7 +190,12 @@ pub fn inspect(
 
 fn store_in(dirs: &Dirs) -> crate::Config {
     let first = crate::Config::new(BookieId::new("inspected").expect("a name"), dirs.data.clone(), "");
-    crate::Config { more_data_dirs: dirs.more_data.clone(), journal_dirs: dirs.journals.clone(), ..first }
+    crate::Config {
+        more_data_dirs: dirs.more_data.clone(),
+        journal_dirs: dirs.journals.clone(),
+        keeps_shards: true,
+        ..first
+    }
 }
 
 fn first_identity(disk: &dyn Disk, dirs: &Dirs) -> Option<Identity> {

@@ -333,7 +333,12 @@ mod tests {
     const STORE: u64 = 0x5107;
 
     fn place() -> ShardPaths {
-        ShardPaths { data_dir: "/d".into(), journal_dir: "/d/journal".into(), shard: 0, shards: 1 }
+        ShardPaths {
+            data_dir: "/d".into(),
+            journal_dir: "/d/journal".into(),
+            shard: 0,
+            map: crate::shard_map::ShardMap::new(1),
+        }
     }
 
     /// Builds journal files on a simulated disk, with one write per pair of sequence number and optional stop

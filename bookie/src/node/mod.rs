@@ -239,14 +239,14 @@ impl Node {
     }
 
     async fn start_in(
-        config: Config,
+        mut config: Config,
         parts: NodeDeps,
         service_tasks: TaskGroup,
         storage_tasks: TaskGroup,
     ) -> Result<Self, NodeError> {
         let membership = Membership::check(&config.store, &parts, &storage_tasks).await?;
         let keys = Keys::new(&config.store.cluster);
-        check_level(&*parts.metadata, &keys, membership.is_new()).await?;
+        config.store.apply_level(check_level(&*parts.metadata, &keys, membership.is_new()).await?);
         let bookie = open(&config.store, &parts, &storage_tasks).await?;
         let listen = |error| NodeError::Listen { address: config.listen, error };
         let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
@@ -458,12 +458,13 @@ async fn register(
 /// Refuses a cluster level that this build does not support, before the store is opened. A new store in an
 /// empty cluster sets the level. A store that has joined a cluster before never sets it, because empty
 /// metadata then means that the metadata is lost or is the wrong one.
-async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Result<(), NodeError> {
+async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Result<level::Level, NodeError> {
     with_retries(async || {
         if is_new {
             level::initialize(meta, keys).await?;
         }
-        Ok(Some(level::check(meta, keys).await?))
+        level::check(meta, keys).await?;
+        Ok(Some(level::read(meta, keys).await?))
     })
     .await
 }

@@ -46,7 +46,7 @@ pub(super) async fn open<S: Backend>(
         return Err(refused(Code::BAD_REQUEST, "the first message of a stream must be a hello"));
     };
     shared.welcome(&hello, 0)?;
-    let share = share(&shared)?;
+    let share = share(&shared, hello.add_streams)?;
     let welcome = shared.welcome(&hello, share.bytes())?;
     tracing::debug!(client = hello.client, credit = share.bytes(), "add stream opened");
     let outcomes = Arc::new(Outcomes::new(welcome, share));
@@ -64,14 +64,15 @@ pub(super) async fn open<S: Backend>(
     Ok(Response::new(Box::pin(Responses(outcomes))))
 }
 
-/// Reserves a new add stream's limit on unanswered bytes (its credit). It gets an eighth of the remaining
-/// memory budget, so that streams opened later also get a share.
-fn share(shared: &Shared<impl Backend>) -> Result<Permit, Status> {
+/// Reserves a new add stream's limit on unanswered bytes (its credit). The `streams` of a client get an eighth of
+/// the remaining memory budget, so that later clients also get a share.
+fn share(shared: &Shared<impl Backend>, streams: u32) -> Result<Permit, Status> {
     let config = &shared.config;
     let adds = &shared.adds;
     let least = SHARE_MIN.min(config.add_stream_bytes);
     let left = config.add_bytes.saturating_sub(adds.used());
-    let share = adds.try_take((left / 8).clamp(least, config.add_stream_bytes));
+    let of_client = (left / 8).min(config.add_stream_bytes);
+    let share = adds.try_take((of_client / u64::from(streams.max(1))).max(least));
     let none = || refused(Code::OUT_OF_MEMORY_BUDGET, "no memory budget is left for another add stream");
     share.or_else(|| adds.try_take(least)).ok_or_else(none)
 }

@@ -78,7 +78,7 @@ impl std::fmt::Debug for LossView {
 
 impl LossView {
     fn of(&self, ledger: LedgerId) -> &Store {
-        &self.stores[(ledger.0 % self.stores.len() as u64) as usize]
+        &self.stores[self.stores[0].shard_of(ledger)]
     }
 
     /// The store's current incarnation.

@@ -38,10 +38,10 @@ pub(crate) use files::{read_file, replace_file};
 use geminga_common::clock::Clock;
 use geminga_common::disk::{AlignedBuf, Disk, IoBuffer, exhausted};
 use geminga_common::error::Code;
-use geminga_common::ids::Incarnation;
+use geminga_common::ids::{Incarnation, LedgerId};
 pub use loss_detection::{Losses, Lost};
 pub(crate) use new_incarnation::promote;
-pub use open::{OpenError, StoreIdentity, identify_store};
+pub use open::{OpenError, StoreIdentity, identify_store, stored_shards};
 pub(crate) use open::{ShardPaths, check_directories, open_all, shard_paths};
 use parking_lot::Mutex;
 pub(crate) use scrub::STEP;
@@ -117,6 +117,11 @@ impl Store {
     /// The boot count, which is the same in all shards.
     pub(crate) fn boot(&self) -> u64 {
         self.boot
+    }
+
+    /// The number of the store's shard that holds a ledger.
+    pub(crate) fn shard_of(&self, ledger: LedgerId) -> usize {
+        self.place.map.shard_of(ledger)
     }
 
     /// Prepares a journal file. A new file is cut short if adds are waiting, because they could time out

@@ -5,8 +5,8 @@
 //! segments and a valid manifest, removes the journals, and writes the new identity last. The store stays in
 //! the data-loss state until then, so promotion can be repeated after a crash.
 
-use super::open::write_identity;
-use super::{OpenError, Store, open_all};
+use super::open::{Purpose, open_for, write_identity};
+use super::{OpenError, Store};
 use crate::Config;
 use crate::format::identity::Identity;
 use crate::injected_bugs::{InjectedBug, active};
@@ -31,7 +31,7 @@ pub(crate) fn promote(
     clock: Arc<dyn Clock>,
 ) -> Result<Incarnation, OpenError> {
     let mut rng = config.seed.map_or_else(Rng::from_system, |seed| Rng::seeded(seed ^ 2));
-    let stores = open_all(config, disk, clock)?;
+    let (stores, _) = open_for(Purpose::Serve, config, disk, clock)?;
     if stores.iter().all(|store| store.shard.lock().status == Status::Serving) {
         return Err(OpenError::NotLost);
     }

@@ -131,6 +131,16 @@ async fn protocol_violation_closes_only_the_offending_stream() {
     server.stop().await;
 }
 
+#[tokio::test]
+async fn the_streams_of_one_client_divide_its_credit() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_with(dir.path(), |c| c.add_stream_bytes = 4 << 20).await;
+    let mut answers = open(&server, vec![first(Hello { add_streams: 4, ..hello() })]).await.unwrap();
+    assert_eq!(answers.message().await.unwrap().unwrap().welcome.unwrap().credit_bytes, 1 << 20);
+    drop(answers);
+    server.stop().await;
+}
+
 /// A bookie must accept every broker's add stream, so later streams get less flow control credit.
 #[tokio::test]
 async fn later_streams_get_smaller_credits_and_none_is_refused() {

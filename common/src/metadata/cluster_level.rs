@@ -14,7 +14,7 @@
 //! | 5 | Ledgers may hold Kafka batches. Cursor logs may hold their index, and state tables. |
 //! | 6 | Ledgers may hold MQTT and AMQP messages. Cursor logs may hold the tables of these protocols. |
 //! | 7 | Cursor logs may hold split entries and log starts. MQTT has more kinds of rows, and AMQP stores `BCC` keys. Open ledgers may be resumed, and bookies may write bulk files. Users, revoked tokens, ACLs, client quotas and subjects may be stored. |
-//! | 8 | Each ACL is a record of its own. RabbitMQ's patterns may have ASCII classes. Secrets may be encrypted. Tenants may have quotas for metadata. |
+//! | 8 | Each ACL is a record of its own. RabbitMQ's patterns may have ASCII classes. Secrets may be encrypted. Tenants may have quotas for metadata. Bookies may add shards. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -59,6 +59,8 @@ impl Level {
     pub const MQTT_ROUTING: Self = Self(8);
     /// The level from which a work queue stores its counts when it closes.
     pub const QUEUE_COUNTS: Self = Self(8);
+    /// The level from which a bookie's store can get more shards, and a new one has as many as suit its machine.
+    pub const ADDED_SHARDS: Self = Self(8);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

@@ -1,5 +1,5 @@
 //! Crash tests of rare store operations, called ceremonies here: formatting, upgrading from format 1,
-//! starting on a full disk, a large flush, promotion to a new incarnation, and accepting a loss.
+//! starting on a full disk, adding shards, a large flush, promotion to a new incarnation, and accepting a loss.
 
 use crate::call_sites::{look_anew, on};
 use crate::check::{Excuse, Expected, check, contents, open};
@@ -24,6 +24,8 @@ enum Ceremony {
     Format,
     FromFirstFormat,
     StartOnFullDisk,
+    /// A start with two more shards.
+    AddedShards,
     /// A flush that writes its segment in several pieces.
     LargeFlush,
     /// A restart under a new incarnation, after losing the files that [`lose`] selects by this number.
@@ -48,6 +50,8 @@ pub(crate) fn ceremonies(config: &geminga_bookie::Config, seed: u64, report: &mu
             return;
         }
     }
+    let grown = geminga_bookie::Config { shards: config.shards + 2, may_add_shards: true, ..config.clone() };
+    enumerate(Ceremony::AddedShards, &Recorded { config: grown, ..run }, seed, report);
 }
 
 /// Tests crashes during a flush that is too large for a single disk write.
@@ -121,7 +125,7 @@ fn before(ceremony: Ceremony, run: &Recorded) -> SimDisk {
     let calm = run.end.crash(&Crash::Kept);
     match ceremony {
         Ceremony::Format => SimDisk::new(),
-        Ceremony::StartOnFullDisk | Ceremony::LargeFlush => calm,
+        Ceremony::StartOnFullDisk | Ceremony::LargeFlush | Ceremony::AddedShards => calm,
         Ceremony::FromFirstFormat => first_format(&calm),
         Ceremony::Promotion(what) | Ceremony::Acceptance(what) => {
             lose(&calm, what);

@@ -80,7 +80,9 @@ pub(crate) async fn node(sim: Arc<Sim>, number: usize) -> turmoil::Result {
 pub(crate) fn transport(sim: &Sim, client: &str) -> grpc::Config {
     let mut config = grpc::Config::new(CLUSTER, client);
     config.connector = Some(net::connector());
-    config.seed = Some(sim.rng().next_u64());
+    let seed = sim.rng().next_u64();
+    config.seed = Some(seed);
+    config.add_connections = 1 + (seed % 2) as usize;
     config
 }
 

@@ -137,7 +137,8 @@ struct Tracks {
     median: Option<(Instant, Option<Duration>)>,
     /// When [`Health::generation`] was last incremented.
     notified_at: Option<Instant>,
-    backlogged: BTreeSet<BookieId>,
+    /// The number of streams with a backlog, for the bookies that have any.
+    backlogged: BTreeMap<BookieId, usize>,
     unreachable: BTreeSet<BookieId>,
 }
 
@@ -188,13 +189,12 @@ impl Health {
         }
     }
 
-    /// Records whether more than [`super::BACKLOG_BYTES`] of adds wait for a bookie.
+    /// Records that one of a bookie's streams has begun or ceased to hold more than [`super::BACKLOG_BYTES`] of adds.
     pub fn set_backlogged(&self, bookie: &BookieId, backlogged: bool) {
         let mut tracks = self.tracks.lock();
-        match backlogged {
-            true => tracks.backlogged.insert(bookie.clone()),
-            false => tracks.backlogged.remove(bookie),
-        };
+        let streams = tracks.backlogged.entry(bookie.clone()).or_default();
+        *streams = if backlogged { *streams + 1 } else { streams.saturating_sub(1) };
+        tracks.backlogged.retain(|_, streams| *streams > 0);
         self.any_backlogged.store(!tracks.backlogged.is_empty(), Ordering::Relaxed);
     }
 
@@ -222,7 +222,7 @@ impl Health {
         if tracks.all.get(bookie).is_some_and(|track| track.is_slow(now)) {
             return Load::Slow;
         }
-        if tracks.backlogged.contains(bookie) { Load::Backlogged } else { Load::Normal }
+        if tracks.backlogged.contains_key(bookie) { Load::Backlogged } else { Load::Normal }
     }
 
     /// Returns the bookies that are quarantined: avoided for a while because their adds were slow.

@@ -13,8 +13,8 @@
 //! | `add_body` | sends adds without copying large payloads |
 //! | `control` | unary calls |
 //!
-//! Each bookie has three connections: adds, reads (one stream per class) and control. All adds to a bookie
-//! share one stream, and those of one ledger arrive in call order. Every add completes exactly once: with the bookie's
+//! Each bookie has one connection for reads (one stream per class), one for control, and [`Config::add_connections`] for adds.
+//! All adds of a ledger use the same stream, and arrive in call order. Every add completes exactly once: with the bookie's
 //! response, at its deadline, or when its stream ends.
 
 mod add_body;
@@ -60,7 +60,7 @@ pub const PROTOCOL: u32 = 1;
 pub const STREAM_WINDOW: u32 = 8 << 20;
 /// HTTP/2 window of a connection, in bytes.
 pub const CONNECTION_WINDOW: u32 = 32 << 20;
-/// A bookie has a backlog while more bytes of adds than this are queued or in flight. Writers then wait for
+/// A bookie has a backlog while more bytes of adds than this are queued or in flight on a connection. Writers then wait for
 /// it, which slows the producers down.
 pub const BACKLOG_BYTES: usize = 32 << 20;
 /// Maximum size of a message from a bookie. It must fit a fence response with many ranges, and the largest
@@ -89,7 +89,9 @@ pub struct Config {
     pub control_deadline: Duration,
     /// Timeout for connecting and exchanging the hello and welcome messages. Default 2 s.
     pub connect_timeout: Duration,
-    /// Maximum bytes queued and in flight for one bookie. Further adds fail, and their writers pick another
+    /// Connections for adds to each bookie, at least 1. Default 1. Each takes up to a core at both ends.
+    pub add_connections: usize,
+    /// Maximum bytes queued and in flight on one of them. Further adds fail, and their writers pick another
     /// bookie. Default 128 MiB. It must exceed [`BACKLOG_BYTES`] plus the bytes that the broker lets
     /// producers have in flight, or a burst looks like a failed bookie.
     pub window_bytes: usize,
@@ -118,6 +120,7 @@ impl Config {
             read_deadline: Duration::from_secs(10),
             control_deadline: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(2),
+            add_connections: 1,
             window_bytes: 128 << 20,
             batch_bytes: 512 << 10,
             reads_waiting_max: 4096,
@@ -154,6 +157,7 @@ impl Shared {
             client: self.config.client.clone(),
             features: Vec::new(),
             read_class: 0,
+            add_streams: self.config.add_connections as u32,
         }
     }
 
@@ -210,7 +214,7 @@ impl Endpoint {
 
 /// The connections and streams to one bookie.
 struct BookieConnections {
-    adds: Arc<BookieStream<Adds>>,
+    adds: Vec<Arc<BookieStream<Adds>>>,
     reads: Arc<Endpoint>,
     read_streams: [OnceLock<Arc<BookieStream<Reads>>>; 3],
     control: Arc<Endpoint>,
@@ -219,7 +223,7 @@ struct BookieConnections {
 
 impl BookieConnections {
     fn end_backoff(&self) {
-        self.adds.end_backoff();
+        self.adds.iter().for_each(|stream| stream.end_backoff());
         self.read_streams.iter().filter_map(OnceLock::get).for_each(|stream| stream.end_backoff());
     }
 
@@ -277,9 +281,12 @@ impl GrpcBookies {
                 window: config.window_bytes,
                 deadline: config.add_deadline,
             };
-            let adds = Adds::new(limits, id.clone(), self.health.clone());
+            let start_adds = |_| {
+                let adds = Adds::new(limits, id.clone(), self.health.clone());
+                BookieStream::start(&self.shared, Endpoint::new(id), adds)
+            };
             Arc::new(BookieConnections {
-                adds: BookieStream::start(&self.shared, Endpoint::new(id), adds),
+                adds: (0..config.add_connections).map(start_adds).collect(),
                 reads: Endpoint::new(id),
                 read_streams: Default::default(),
                 control: Endpoint::new(id),
@@ -308,7 +315,9 @@ impl BookieRpc for GrpcBookies {
 
     fn add(&self, to: &BookieRef, add: Add, done: AddDone) {
         let incarnation = to.incarnation;
-        self.connections(&to.id).adds.offer(|adds, reachable| adds.offer(incarnation, add, done, reachable));
+        let streams = &self.connections(&to.id).adds;
+        let stream = &streams[(add.ledger.0 % streams.len() as u64) as usize];
+        stream.offer(|adds, reachable| adds.offer(incarnation, add, done, reachable));
     }
 
     fn read(&self, to: &BookieRef, read: Read) -> BoxFuture<'static, ReadAnswer> {

@@ -1,5 +1,5 @@
-//! A bidirectional gRPC stream to one bookie that reconnects after a failure. Adds use one stream, and so
-//! does each read class.
+//! A bidirectional gRPC stream to one bookie that reconnects after a failure. Each connection for adds has one,
+//! and so does each read class.
 //!
 //! Each stream has its own task. It starts `Idle`, with no timers and no connection attempts. A queued
 //! request moves it to `Opening` and then `Up`. When opening fails or the stream breaks, all waiting requests

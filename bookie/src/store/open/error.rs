@@ -1,6 +1,7 @@
 //! Errors from opening a store, with advice for the operator.
 
 use crate::ConfigError;
+use crate::format::identity::Format;
 use crate::store::loss_detection::Losses;
 use geminga_common::error::{Code, Coded};
 use std::io;
@@ -52,10 +53,16 @@ pub enum OpenError {
          a backup"
     )]
     Format,
-    /// The store was created with a different number of shards or directories; nothing was changed.
+    /// This directory holds a shard that `FORMAT` does not list; nothing was changed.
+    #[error(
+        "{0} holds a shard that the file FORMAT does not list. Nothing was changed; restore FORMAT from a backup \
+         that was made after the shard was added"
+    )]
+    OldFormat(PathBuf),
+    /// The store has a different number of shards or directories; nothing was changed.
     #[error(
         "the store was made with {shards} shards in {data_dirs} data and {journal_dirs} journal directories; \
-         set shards, more_data_dirs and journal_dirs to match"
+         set shards, more_data_dirs and journal_dirs to match. Shards can be added from cluster level 8, but not removed"
     )]
     Layout {
         /// The store's number of shards.
@@ -77,6 +84,16 @@ pub enum OpenError {
     /// The disk failed.
     #[error("{}", describe(.0))]
     Disk(#[from] io::Error),
+}
+
+impl OpenError {
+    pub(super) fn layout(format: &Format) -> Self {
+        Self::Layout {
+            shards: format.shards.count(),
+            data_dirs: format.data_dirs,
+            journal_dirs: format.journal_dirs,
+        }
+    }
 }
 
 fn describe(error: &io::Error) -> String {
@@ -115,7 +132,7 @@ impl Coded for OpenError {
             Self::OtherCluster(_) | Self::OtherStore { .. } | Self::Misplaced { .. } => {
                 Code::DATA_DIRECTORY_FOREIGN
             }
-            Self::Format | Self::Lost(_) => Code::DATA_LOSS,
+            Self::Format | Self::OldFormat(_) | Self::Lost(_) => Code::DATA_LOSS,
             Self::Disk(error) if error.kind() == io::ErrorKind::StorageFull => Code::DISK_FULL,
             Self::Disk(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Code::READ_ONLY_DISK,
             Self::Disk(_) | Self::NotLost => Code::DATA_DIRECTORY_UNUSABLE,

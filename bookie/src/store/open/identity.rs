@@ -47,7 +47,7 @@ impl Opening<'_> {
                     }
                 }
             }
-            return self.fresh(config.layout());
+            return self.fresh();
         };
         let format = match Format::decode(&bytes) {
             Err(FormatError::Newer(version)) => return Err(OpenError::Newer(version)),
@@ -63,7 +63,9 @@ impl Opening<'_> {
     }
 
     /// Formats a store: identities first, `FORMAT` last, so that a store with a `FORMAT` has its identities.
-    fn fresh(&self, (shards, data_dirs, journal_dirs): (u16, u16, u16)) -> Result<Format, OpenError> {
+    fn fresh(&self) -> Result<Format, OpenError> {
+        let shards = self.shard_paths[0].map.clone();
+        let (data_dirs, journal_dirs) = self.config.directory_counts();
         let mut rng = self.config.seed.map_or_else(Rng::from_system, Rng::seeded);
         let store = rng.next_u64();
         let cluster = self.config.cluster.clone();

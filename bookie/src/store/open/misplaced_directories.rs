@@ -3,7 +3,7 @@
 //! No data is missing in these cases, but starting would record a loss in every directory, including the
 //! other store's. The same mistake is often made on several bookies at once.
 
-use super::{OpenError, shard_paths};
+use super::{OpenError, ShardPaths, shard_paths};
 use crate::Config;
 use crate::format::identity::{Format, Identity};
 use crate::store::files::{names, read_file};
@@ -13,9 +13,17 @@ use std::path::{Path, PathBuf};
 
 /// Fails unless the directories belong to the store with this `FORMAT` and are in the original order.
 pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Format) -> Result<(), OpenError> {
-    let Format { shards, data_dirs, journal_dirs, store, .. } = *format;
-    if (shards, data_dirs, journal_dirs) != config.layout() {
-        return Err(OpenError::Layout { shards, data_dirs, journal_dirs });
+    let store = format.store;
+    let has_more_shards = !config.keeps_shards && format.shards.count() > config.shards;
+    if has_more_shards || (format.data_dirs, format.journal_dirs) != config.directory_counts() {
+        return Err(OpenError::layout(format));
+    }
+    // With an older `FORMAT`, the ledgers of added shards would be reported as absent.
+    let beyond = ShardPaths::new(config, &format.shards, format.shards.count());
+    if has_started(disk, &beyond)?
+        && identity(disk, &beyond.data_dir)?.is_some_and(|found| found.store == store)
+    {
+        return Err(OpenError::OldFormat(beyond.data_dir));
     }
     let own = |dir: &Path| match identity(disk, dir)? {
         Some(found) if found.store != store => {
@@ -26,7 +34,7 @@ pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Forma
     let misplaced = |found: &Path, belongs: &Path| {
         Err(OpenError::Misplaced { found: found.to_owned(), belongs: belongs.to_owned() })
     };
-    for place in shard_paths(config) {
+    for place in shard_paths(config, &format.shards) {
         let dirs = [&place.data_dir, &place.journal_dir];
         for dir in dirs {
             if own(dir)? == Some(place.shard) {
@@ -78,6 +86,13 @@ fn further(config: &Config) -> impl Iterator<Item = PathBuf> {
 fn identity(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> {
     let bytes = read_file(disk, &dir.join("IDENTITY"))?;
     Ok(bytes.and_then(|bytes| Identity::decode(&bytes)).filter(|identity| identity.boot > 0))
+}
+
+/// Whether a shard has journal files or segments.
+pub(super) fn has_started(disk: &dyn Disk, place: &ShardPaths) -> io::Result<bool> {
+    let mut files = names(disk, &place.journal_dir)?;
+    files.extend(names(disk, &place.data_dir.join("segments"))?);
+    Ok(files.iter().any(|name| name.ends_with(".jnl") || name.ends_with(".seg")))
 }
 
 fn holds(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<bool> {

@@ -13,9 +13,11 @@
 //! | `paths` | the directories of each shard; identifying a store without opening it |
 //! | `misplaced_directories` | detects mixed-up directories |
 //! | `identity` | `FORMAT` and `IDENTITY` |
+//! | `added_shards` | gives a store more shards |
 //! | `inventory` | reads a shard's state and finds missing data |
 //! | `start` | replay, a new journal file, removal of orphaned files |
 
+mod added_shards;
 mod error;
 mod identity;
 mod inventory;
@@ -27,6 +29,7 @@ mod tests;
 
 use crate::Config;
 use crate::format::accepted_losses::AcceptedLoss;
+use crate::format::identity::Format;
 use crate::segments::HandleCache;
 use crate::shard::Status;
 use crate::store::disk_space::cut_ballast;
@@ -41,7 +44,8 @@ pub(super) use identity::write_identity;
 use inventory::Found;
 pub(crate) use misplaced_directories::check_directories;
 pub(crate) use paths::{ShardPaths, shard_paths};
-pub use paths::{StoreIdentity, identify_store};
+pub use paths::{StoreIdentity, identify_store, stored_shards};
+use paths::{shard_map, stored_format};
 use std::io;
 use std::sync::Arc;
 
@@ -59,15 +63,33 @@ pub(crate) enum Purpose {
 }
 
 /// Opens all shards, formatting a blank store. If one shard has lost data, all enter the data-loss state.
+/// Otherwise the store gets the shards that it lacks.
 pub(crate) fn open_all(
     config: Config,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
 ) -> Result<Vec<Store>, OpenError> {
+    config.validate()?;
+    let lacks_shards = |format: &Format| {
+        !config.keeps_shards && format.shards.count() < config.shards && format.cluster == config.cluster
+    };
+    if let Some(format) = stored_format(&*disk, &config.data_dir)?.filter(lacks_shards) {
+        if !config.may_add_shards {
+            return Err(OpenError::layout(&format));
+        }
+        // A view does not count as a start, which could hide a rollback of the volume.
+        match open_for(Purpose::View, config.clone(), disk.clone(), clock.clone()) {
+            Ok((stores, lost)) if lost.is_empty() => added_shards::add(&config, &stores)?,
+            Ok(_) | Err(OpenError::Lost(_)) => {
+                tracing::warn!("no shards are added while data is missing; restart after the repair");
+            }
+            Err(error) => return Err(error),
+        }
+    }
     Ok(open_for(Purpose::Serve, config, disk, clock)?.0)
 }
 
-/// Like [`open_all`], but also returns the losses.
+/// Like [`open_all`], but also returns the losses, and adds no shards.
 pub(crate) fn open_for(
     purpose: Purpose,
     config: Config,
@@ -76,10 +98,11 @@ pub(crate) fn open_for(
 ) -> Result<(Vec<Store>, Vec<Lost>), OpenError> {
     config.validate()?;
     let config = Arc::new(config);
-    match try_open(purpose, &config, &disk, &clock) {
+    let paths = shard_paths(&config, &shard_map(&config, &*disk)?);
+    match try_open(purpose, &config, &paths, &disk, &clock) {
         // A store must start on a full disk, so that it can process deletions.
-        Err(OpenError::Disk(error)) if is_full(&error) && cut_ballast(&*disk, &shard_paths(&config)) => {
-            try_open(purpose, &config, &disk, &clock)
+        Err(OpenError::Disk(error)) if is_full(&error) && cut_ballast(&*disk, &paths) => {
+            try_open(purpose, &config, &paths, &disk, &clock)
         }
         other => other,
     }
@@ -88,16 +111,21 @@ pub(crate) fn open_for(
 fn try_open(
     purpose: Purpose,
     config: &Arc<Config>,
+    paths: &[ShardPaths],
     disk: &Arc<dyn Disk>,
     clock: &Arc<dyn Clock>,
 ) -> Result<(Vec<Store>, Vec<Lost>), OpenError> {
     let opening = Opening {
-        shard_paths: shard_paths(config),
+        shard_paths: paths.to_vec(),
         config,
         disk: &**disk,
         held: HandleCache::new(disk.clone(), config),
     };
     let locks = opening.lock()?;
+    if shard_map(config, &**disk)? != paths[0].map {
+        // Another process had the lock, and has created the store or added shards.
+        return Err(OpenError::InUse(config.data_dir.clone()));
+    }
     opening.refuse_others()?;
     let mut lost = opening.lost_directories()?;
     if purpose == Purpose::View && !lost.is_empty() {
@@ -108,12 +136,7 @@ fn try_open(
         opening.refuse(std::mem::take(&mut lost))?;
     }
     for place in &opening.shard_paths {
-        disk.create_dir_all(&place.journal_dir)?;
-        disk.create_dir_all(&place.data_dir.join("segments"))?;
-        for dir in [&place.data_dir, &place.journal_dir] {
-            disk.sync_dir(dir)?;
-            dir.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))?;
-        }
+        create_directories(&**disk, place)?;
     }
     let format = opening.format()?;
     let mut identities = opening.identities(&format)?;
@@ -141,7 +164,7 @@ fn try_open(
     for ((place, identity), found) in opening.shard_paths.iter().zip(identities).zip(found) {
         let context = start::Context {
             purpose,
-            config: config.share(),
+            config: config.share(format.shards.count()),
             disk: disk.clone(),
             clock: clock.clone(),
             id: format.store,
@@ -154,6 +177,16 @@ fn try_open(
         stores.iter().for_each(|store| store.shard.lock().status = Status::DataLoss);
     }
     Ok((stores, lost))
+}
+
+fn create_directories(disk: &dyn Disk, place: &ShardPaths) -> io::Result<()> {
+    disk.create_dir_all(&place.journal_dir)?;
+    disk.create_dir_all(&place.data_dir.join("segments"))?;
+    for dir in [&place.data_dir, &place.journal_dir] {
+        disk.sync_dir(dir)?;
+        dir.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))?;
+    }
+    Ok(())
 }
 
 struct Opening<'a> {

@@ -1,10 +1,11 @@
 //! Maps shards to directories, and identifies a store without opening it. Read-only.
 //!
-//! Shard n uses data directory n modulo their number, and likewise for journal directories. A single shard
-//! uses the directories themselves; several shards use `shard-<n>` subdirectories.
+//! Shard n uses data directory n modulo their number, and likewise for journal directories. In a store that was
+//! created with one shard, that shard uses the directories themselves. All others use `shard-<n>` subdirectories.
 
 use crate::Config;
-use crate::format::identity::Identity;
+use crate::format::identity::{Format, Identity};
+use crate::shard_map::ShardMap;
 use crate::store::accept_loss;
 use crate::store::files::{names, read_file};
 use geminga_common::disk::Disk;
@@ -18,25 +19,55 @@ pub(crate) struct ShardPaths {
     pub(crate) data_dir: PathBuf,
     pub(crate) journal_dir: PathBuf,
     pub(crate) shard: u16,
-    pub(crate) shards: u16,
+    pub(crate) map: ShardMap,
+}
+
+impl ShardPaths {
+    pub(super) fn new(config: &Config, map: &ShardMap, shard: u16) -> Self {
+        let data: Vec<&PathBuf> = std::iter::once(&config.data_dir).chain(&config.more_data_dirs).collect();
+        let within = |dir: &Path| match (map.initial, shard) {
+            (1, 0) => dir.to_owned(),
+            _ => dir.join(format!("shard-{shard}")),
+        };
+        let data_dir = within(data[usize::from(shard) % data.len()]);
+        let journal_dir = match &config.journal_dirs[..] {
+            [] => data_dir.join("journal"),
+            dirs => within(&dirs[usize::from(shard) % dirs.len()]),
+        };
+        Self { data_dir, journal_dir, shard, map: map.clone() }
+    }
 }
 
 /// Returns the paths of all shards.
-pub(crate) fn shard_paths(config: &Config) -> Vec<ShardPaths> {
-    let data: Vec<&PathBuf> = std::iter::once(&config.data_dir).chain(&config.more_data_dirs).collect();
-    let within = |dir: &Path, shard: u16| match config.shards {
-        1 => dir.to_owned(),
-        _ => dir.join(format!("shard-{shard}")),
-    };
-    let place = |shard: u16| {
-        let data_dir = within(data[usize::from(shard) % data.len()], shard);
-        let journal_dir = match &config.journal_dirs[..] {
-            [] => data_dir.join("journal"),
-            dirs => within(&dirs[usize::from(shard) % dirs.len()], shard),
-        };
-        ShardPaths { data_dir, journal_dir, shard, shards: config.shards }
-    };
-    (0..config.shards).map(place).collect()
+pub(crate) fn shard_paths(config: &Config, map: &ShardMap) -> Vec<ShardPaths> {
+    (0..map.count()).map(|shard| ShardPaths::new(config, map, shard)).collect()
+}
+
+/// Reads `FORMAT`. Returns `None` if it is missing, corrupt or too new.
+pub(super) fn stored_format(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<Format>> {
+    Ok(read_file(disk, &data_dir.join("FORMAT"))?.and_then(|bytes| Format::decode(&bytes).ok()))
+}
+
+/// The number of shards of the store in `data_dir`, or `None` if there is no readable one.
+#[must_use]
+pub fn stored_shards(disk: &dyn Disk, data_dir: &Path) -> Option<u16> {
+    Some(stored_format(disk, data_dir).ok()??.shards.count())
+}
+
+/// The shards of the existing store, or of a new one. Without `FORMAT`, a manifest still shows where the first shard is.
+pub(crate) fn shard_map(config: &Config, disk: &dyn Disk) -> io::Result<ShardMap> {
+    if let Some(format) = stored_format(disk, &config.data_dir)? {
+        return Ok(format.shards);
+    }
+    let has_manifest =
+        |dir: &Path| io::Result::Ok(names(disk, dir)?.iter().any(|name| name == "manifest.redb"));
+    Ok(ShardMap::new(if has_manifest(&config.data_dir)? {
+        1
+    } else if has_manifest(&config.data_dir.join("shard-0"))? {
+        config.shards.max(2)
+    } else {
+        config.shards
+    }))
 }
 
 /// The identity found in a store's directories.
@@ -62,7 +93,7 @@ pub enum StoreIdentity {
 /// # Errors
 /// Disk errors. A missing directory is not an error.
 pub fn identify_store(config: &Config, disk: &dyn Disk) -> io::Result<StoreIdentity> {
-    let shard_paths = shard_paths(config);
+    let shard_paths = shard_paths(config, &shard_map(config, disk)?);
     let mut there = names(disk, &config.data_dir)?.iter().any(|name| name == "FORMAT");
     for place in &shard_paths {
         there |= names(disk, &place.data_dir)?.iter().any(|name| name == "manifest.redb");

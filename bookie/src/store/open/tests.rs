@@ -5,6 +5,8 @@ use crate::{Config, Health, OpenError, test_values};
 use geminga_common::clock::{ManualClock, Mono};
 use geminga_common::disk::Disk as _;
 use geminga_common::disk::sim::SimDisk;
+use geminga_common::ids::LedgerId;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -36,6 +38,58 @@ fn another_number_of_shards_is_no_loss() {
     let opened = open(&disk, Config { shards: 3, ..test_values::config(true) }).map(drop);
     assert!(matches!(opened, Err(OpenError::Layout { shards: 1, .. })), "{opened:?}");
     assert!(disk.files() == before, "a refused start changed something");
+}
+
+#[test]
+fn added_shards_take_only_new_ledgers() {
+    let disk = SimDisk::new();
+    let with_shards = |shards| Config { shards, may_add_shards: true, ..test_values::config(true) };
+    let mut written = Vec::new();
+    for (shards, ledgers) in [(1, [3, 4, 10]), (2, [5, 11, 12]), (4, [13, 14, 15])] {
+        let mut steps = open(&disk, with_shards(shards)).unwrap();
+        assert_eq!(steps.health(), Health::Serving);
+        for ledger in ledgers {
+            test_values::add(&mut steps, ledger, vec![test_values::entry(ledger, 0, vec![1; 100])]);
+            written.push(ledger);
+        }
+        for ledger in &written {
+            assert_eq!(steps.stat(LedgerId(*ledger)).unwrap().present.len(), 1, "{ledger} of {shards}");
+        }
+        let in_first = BTreeSet::from_iter(steps.first().shard.lock().ledgers.keys().map(|ledger| ledger.0));
+        assert!(in_first.is_subset(&BTreeSet::from([3, 4, 5, 10, 12])), "{in_first:?}");
+    }
+    let fewer = open(&disk, with_shards(2)).map(drop);
+    assert!(matches!(fewer, Err(OpenError::Layout { shards: 4, .. })), "{fewer:?}");
+    for shards in [1, 8] {
+        drop(open(&disk, Config { keeps_shards: true, ..with_shards(shards) }).unwrap());
+        assert_eq!(crate::stored_shards(&disk, Path::new("/d")), Some(4));
+    }
+}
+
+#[test]
+fn a_format_file_from_before_added_shards_is_refused() {
+    let disk = SimDisk::new();
+    drop(open(&disk, test_values::config(true)).unwrap());
+    let old = disk.bytes(Path::new("/d/FORMAT")).unwrap();
+    let config = Config { shards: 2, may_add_shards: true, ..test_values::config(true) };
+    drop(open(&disk, config.clone()).unwrap());
+    crate::store::replace_file(&disk, Path::new("/d"), "FORMAT", &old).unwrap();
+    for keeps_shards in [false, true] {
+        let opened = open(&disk, Config { keeps_shards, ..config.clone() }).map(drop);
+        assert!(matches!(opened, Err(OpenError::OldFormat(_))), "{opened:?}");
+    }
+}
+
+#[test]
+fn a_store_without_its_format_file_is_found_with_any_number_of_shards() {
+    for (created, wanted) in [(1, 4), (4, 1)] {
+        let disk = SimDisk::new();
+        drop(open(&disk, Config { shards: created, ..test_values::config(true) }).unwrap());
+        disk.remove(Path::new("/d/FORMAT")).unwrap();
+        let opened =
+            open(&disk, Config { shards: wanted, keeps_shards: true, ..test_values::config(true) }).map(drop);
+        assert!(matches!(opened, Err(OpenError::Format)), "{opened:?}");
+    }
 }
 
 /// A store of three shards in three data and two journal directories, as the command line lays it out.

@@ -6,6 +6,7 @@
 
 use crate::cli::{BookieArgs, BookieCommand};
 use crate::config::bookie::Config;
+use crate::config::store::Machine;
 use crate::memory::{MIB, MemoryLimit};
 use crate::{config, failure, metadata, process, telemetry};
 use geminga_bookie::node::{self, BrokerCheck, HttpServer, Node, NodeError};
@@ -62,6 +63,9 @@ fn telemetry_settings(config: &Config) -> telemetry::Settings<'_> {
 
 /// Derives the remaining settings, and validates all. It may log.
 fn prepare(config: &mut Config, args: &BookieArgs) -> anyhow::Result<Option<MemoryLimit>> {
+    let file = config::read_table(args.config.as_deref())?;
+    let is_set = |key: &str| config::is_set(&file, &format!("bookie.store.{key}"));
+    config.store.fit_shards(&config.data_dir.join("bookie"), Machine::detect(), is_set);
     let limit = MemoryLimit::detect(args.config.as_deref())?;
     if let Some(limit) = &limit {
         limit.fit_store("bookie.store", &mut config.store);

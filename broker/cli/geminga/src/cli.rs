@@ -206,8 +206,8 @@ pub(crate) struct BookieArgs {
     /// An offline tool to run instead of the bookie.
     #[command(subcommand)]
     pub(crate) command: Option<BookieCommand>,
-    /// Number of shards, 1 to 64. Each has its own journal and threads. Fixed when the store is created.
-    /// Default 1.
+    /// Number of shards, 1 to 64. Each has its own journal and threads. A higher number adds shards
+    /// at the start. By default an existing store keeps its number, and a new one gets one for every four cores.
     #[arg(long)]
     pub(crate) shards: Option<u16>,
     /// An additional data directory on a separate volume. May be repeated. Fixed when the store is created.

@@ -53,7 +53,7 @@ impl MemoryLimit {
 
     /// Sizes the caches of a bookie's store, whose settings are in `table`.
     pub(crate) fn fit_store(&self, table: &str, config: &mut config::store::Settings) {
-        // The write cache does not grow, because `disk_reserve` must be able to take a flush of it.
+        // The write cache does not grow with the limit, because `disk_reserve` must be able to take a flush of it.
         let range = 8 * MIB..=config.write_cache.0;
         self.fit(&format!("{table}.write_cache"), &mut config.write_cache, 8, range);
         self.fit(&format!("{table}.block_cache"), &mut config.block_cache, 64, MIB..=1024 * MIB);

@@ -211,19 +211,28 @@ pub(crate) fn check_advertised(bind: IpAddr, advertised: &str, setting: &str) ->
 /// Maximum number of worker threads.
 const THREADS_MAX: usize = 256;
 
-/// Builds a runtime with `threads` workers. 0 uses half of the cores, or of the cgroup's CPU limit.
+/// The cores of the machine, or the cgroup's CPU limit if that is lower.
+pub(crate) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Resolves the setting `threads`, where 0 stands for half of the cores.
+pub(crate) fn worker_threads(threads: usize) -> usize {
+    if threads == 0 { cores().div_ceil(2) } else { threads }
+}
+
+/// Builds a runtime with [`worker_threads`].
 ///
 /// # Errors
 /// If `threads` exceeds [`THREADS_MAX`], or the runtime cannot be created.
 pub(crate) fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if threads > THREADS_MAX {
         return Err(failure::coded(
             Code::CONFIG_INVALID,
             format_args!("'threads' is {threads}; the allowed range is 0 to {THREADS_MAX}"),
         ));
     }
-    let threads = if threads == 0 { cores.div_ceil(2) } else { threads };
+    let threads = worker_threads(threads);
     // One thread needs no work stealing: cheaper wake-ups and less memory.
     let mut builder = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     builder.worker_threads(threads).thread_stack_size(geminga_common::low_priority::STACK_BYTES);
@@ -247,8 +256,7 @@ pub(crate) fn server_runtime(threads: usize) -> anyhow::Result<tokio::runtime::R
 /// # Errors
 /// If the threads cannot be started.
 pub(crate) fn catch_up_pool(tasks: &TaskGroup) -> anyhow::Result<LowPriorityPool> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    LowPriorityPool::new(tasks, "catch-up", cores.div_ceil(4)).context("starting the catch-up read threads")
+    LowPriorityPool::new(tasks, "catch-up", cores().div_ceil(4)).context("starting the catch-up read threads")
 }
 
 /// Binds a listener. Port 0 picks a free port.

@@ -80,6 +80,8 @@ fn prepare(
 ) -> anyhow::Result<Option<secure::Defaults>> {
     let file = config::read_table(args.config.as_deref())?;
     config.broker.is_message_size_explicit = config::is_set(&file, "standalone.broker.max_message_size");
+    let is_set = |key: &str| config::is_set(&file, &format!("standalone.bookie.{key}"));
+    config.bookie.fit_shards(&dir.join("bookie"), config::store::Machine::detect(), is_set);
     if let Some(limit) = MemoryLimit::detect(args.config.as_deref())?.map(MemoryLimit::halved) {
         limit.fit_broker("standalone.broker", &mut config.broker);
         limit.fit_offload("standalone.offload", &mut config.offload);
@@ -265,6 +267,9 @@ async fn open_stores(
     let (metadata, dir_check, checked) = open_metadata(&settings, disk, clock, dir, tasks).await?;
     settings.known = DataDirCheck::expected_incarnation(&checked);
     settings.known_boot = DataDirCheck::expected_boots(&checked);
+    // New metadata gets its level when the bookie registers.
+    let stored_level = level::read(&*metadata, &dir_check.keys).await.map_err(level_check::failed)?;
+    settings.apply_level(if settings.known.is_none() { level::Level::SUPPORTED } else { stored_level });
     let serves_damaged = !settings.refuse_losses;
     let bookie = Bookie::open(settings, disk.clone(), clock.clone(), tasks)
         .map_err(|error| store_failure(&error, &store_path))?;

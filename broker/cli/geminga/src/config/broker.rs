@@ -53,6 +53,8 @@ pub(crate) struct Config {
     pub(crate) insecure: bool,
     /// Threads that serve connections and topics, at most 256. 0 uses half of the cores.
     pub(crate) threads: usize,
+    /// Connections that carry adds to each bookie, at most 16. 0 uses one for every two threads, and at most 8.
+    bookie_connections: usize,
     /// The connection to etcd.
     pub(crate) metadata: metadata::Settings,
     /// Compaction of etcd's history.
@@ -102,6 +104,7 @@ impl Default for Config {
             otlp_endpoint: String::new(),
             insecure: false,
             threads: 0,
+            bookie_connections: 0,
             metadata: metadata::Settings::default(),
             etcd_compaction: compaction::Settings::default(),
             lease_ms: 10_000,
@@ -144,6 +147,10 @@ impl Config {
     pub(crate) fn bookie_client(&self, name: &str) -> anyhow::Result<grpc::Config> {
         let tls = MutualTls::load(&self.tls).map_err(|error| failure::coded(error.code(), error))?;
         let mut config = grpc::Config { tls, ..grpc::Config::new(&self.cluster, name) };
+        config.add_connections = match self.bookie_connections {
+            0 => (crate::process::worker_threads(self.threads) / 2).clamp(1, 8),
+            given => given,
+        };
         // Leave room for cursor logs and recovery, which the publish budget does not cover.
         let from_producers = self.service.publish_budget.0 as usize + self.service.max_entry();
         config.window_bytes = config.window_bytes.max(from_producers + 2 * grpc::BACKLOG_BYTES);
@@ -195,6 +202,11 @@ impl Config {
             self.bookie_grace_ms <= 600_000,
             "GM-6004: bookie_grace_ms is {}; it must be 0 to 600000",
             self.bookie_grace_ms
+        );
+        anyhow::ensure!(
+            self.bookie_connections <= 16,
+            "GM-6004: bookie_connections is {}; it must be 0 to 16",
+            self.bookie_connections
         );
         Ok(())
     }

@@ -3,11 +3,32 @@
 use crate::failure;
 use anyhow::Context as _;
 use geminga_common::config::ByteSize;
+use geminga_common::disk::RealDisk;
 use geminga_common::error::Code;
 use geminga_common::ids::BookieId;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// What a bookie may use.
+#[derive(Clone, Copy)]
+pub(crate) struct Machine {
+    pub(crate) cores: usize,
+    /// The cgroup's limit in bytes.
+    pub(crate) memory: Option<u64>,
+}
+
+impl Machine {
+    pub(crate) fn detect() -> Self {
+        Self { cores: crate::process::cores(), memory: crate::cgroup::memory_limit() }
+    }
+
+    /// A busy shard uses about two cores, and the connections that feed it as many.
+    fn shards(self) -> u16 {
+        let by_memory = self.memory.map_or(u64::MAX, |bytes| bytes / (512 << 20));
+        (self.cores as u64 / 4).min(by_memory).clamp(1, 16) as u16
+    }
+}
 
 /// The configurable subset of [`geminga_bookie::Config`].
 #[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
@@ -32,7 +53,7 @@ pub(crate) struct Settings {
     /// effect with `journal_dirs`.
     bulk_files: bool,
     /// Size of the write cache, 4 KiB to 1 TiB. It is flushed to disk when half full. Writes wait while it is
-    /// full.
+    /// full. The shards divide it between them. If `shards` is 0, the default is that much for each.
     pub(crate) write_cache: ByteSize,
     /// Maximum time that an entry stays in the write cache, in milliseconds, 10 to 3600000.
     flush_ms: u64,
@@ -42,7 +63,9 @@ pub(crate) struct Settings {
     /// it. If it is too small for many topics on a large disk, catch-up reads and recovery reload tables
     /// repeatedly.
     pub(crate) table_cache: ByteSize,
-    /// Number of shards, 1 to 64. Each has its own journal and threads. Fixed when the store is created.
+    /// Number of shards, at most 64. Each has its own journal and threads. With 0, an existing store keeps its number, and a new
+    /// one gets one for every four cores. A higher number than the store's adds shards at the start, from cluster level 8.
+    /// Shards cannot be removed.
     shards: u16,
     /// Additional data directories on separate volumes. Shards are spread over `data_dir` and these, so there
     /// must be fewer of them than shards. Their number is fixed when the store is created.
@@ -51,7 +74,8 @@ pub(crate) struct Settings {
     /// shard's data directory. Fixed when the store is created.
     journal_dirs: Vec<PathBuf>,
     /// Disk space reserved so that deletion still works on a full disk, at most 1 TiB. With 0, a full disk
-    /// may block deletions. The size of one journal file per shard is reserved in addition.
+    /// may block deletions. The size of one journal file per shard is reserved in addition. If `shards` is 0,
+    /// the default is that much for each shard.
     disk_reserve: ByteSize,
     /// Free space above which the `disk_*_percent` limits are ignored. 0 always applies them. The standalone
     /// default is not 0 because a developer's disk is often nearly full of other data.
@@ -65,6 +89,9 @@ pub(crate) struct Settings {
     disk_stop_percent: u8,
     /// Period of the scrub, which verifies all stored data, in days, 1 to 365.
     scrub_days: u64,
+    /// The number of shards that applies if `shards` is 0.
+    #[serde(skip)]
+    derived_shards: u16,
 }
 
 impl Default for Settings {
@@ -78,7 +105,7 @@ impl Default for Settings {
             flush_ms: 60_000,
             block_cache: ByteSize(8 << 20),
             table_cache: ByteSize(512 << 20),
-            shards: 1,
+            shards: 0,
             more_data_dirs: Vec::new(),
             journal_dirs: Vec::new(),
             disk_reserve: ByteSize(64 << 20),
@@ -87,6 +114,7 @@ impl Default for Settings {
             disk_refuse_percent: 92,
             disk_stop_percent: 97,
             scrub_days: 14,
+            derived_shards: 1,
         }
     }
 }
@@ -94,7 +122,22 @@ impl Default for Settings {
 impl Settings {
     /// The defaults for a standalone server.
     pub(crate) fn standalone() -> Self {
-        Self { disk_enough: ByteSize(8 << 30), ..Self::default() }
+        Self { disk_enough: ByteSize(8 << 30), shards: 1, ..Self::default() }
+    }
+
+    /// Resolves `shards = 0` for the store in `dir`, and scales the defaults that the shards share. `is_set` tells whether the
+    /// user has set a key of this table.
+    pub(crate) fn fit_shards(&mut self, dir: &Path, machine: Machine, is_set: impl Fn(&str) -> bool) {
+        if self.shards != 0 {
+            return;
+        }
+        self.derived_shards = geminga_bookie::stored_shards(&RealDisk, dir).unwrap_or(machine.shards());
+        for (key, size) in [("write_cache", &mut self.write_cache), ("disk_reserve", &mut self.disk_reserve)]
+        {
+            if !is_set(key) {
+                size.0 *= u64::from(self.derived_shards);
+            }
+        }
     }
 
     /// Validates the settings and builds the store's configuration.
@@ -136,10 +179,12 @@ impl Settings {
         config.flush_interval = Duration::from_millis(self.flush_ms);
         config.block_cache = usize::try_from(self.block_cache.0).context("block_cache is too large")?;
         config.footer_cache = usize::try_from(self.table_cache.0).context("table_cache is too large")?;
-        config.shards = self.shards;
         let absolute = |dirs: &[PathBuf]| dirs.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>();
         config.more_data_dirs = absolute(&self.more_data_dirs)?;
         config.journal_dirs = absolute(&self.journal_dirs)?;
+        config.keeps_shards = self.shards == 0;
+        config.shards =
+            if config.keeps_shards { self.derived_shards.max(config.shards_min()) } else { self.shards };
         config.ballast = self.disk_reserve.0;
         config.watermarks = geminga_bookie::Watermarks {
             no_new_ledgers: self.disk_warn_percent,
@@ -172,7 +217,32 @@ mod tests {
     fn the_defaults_are_those_of_the_store() {
         let shipped = Settings::default().config("/d".into(), "c", 5 << 20).unwrap();
         let own = geminga_bookie::Config::new(shipped.id.clone(), "/d".into(), "c");
-        assert_eq!(format!("{shipped:#?}"), format!("{own:#?}"));
+        assert_eq!(
+            format!("{shipped:#?}"),
+            format!("{:#?}", geminga_bookie::Config { keeps_shards: true, ..own })
+        );
+    }
+
+    #[test]
+    fn the_shards_of_a_new_store_follow_the_machine_and_the_level() {
+        let fitted = |mut settings: Settings, cores, memory, level| {
+            settings
+                .fit_shards(Path::new("/nowhere"), Machine { cores, memory }, |key| key == "disk_reserve");
+            let mut config = settings.config("/d".into(), "c", 5 << 20).unwrap();
+            config.apply_level(geminga_common::metadata::cluster_level::Level(level));
+            (config.shards, config.write_cache >> 20, config.ballast >> 20)
+        };
+        assert_eq!(fitted(Settings::default(), 2, None, 8), (1, 64, 64));
+        assert_eq!(fitted(Settings::default(), 16, None, 8), (4, 256, 64));
+        assert_eq!(fitted(Settings::default(), 128, None, 8).0, 16);
+        assert_eq!(fitted(Settings::default(), 16, Some(1 << 30), 8).0, 2);
+        assert_eq!(
+            fitted(Settings::default(), 16, None, 7).0,
+            1,
+            "release 0.3 must open it with the same settings"
+        );
+        assert_eq!(fitted(Settings { shards: 3, ..Settings::default() }, 16, None, 7), (3, 64, 64));
+        assert_eq!(fitted(Settings::standalone(), 16, None, 8).0, 1);
     }
 
     #[test]
