@@ -1,4 +1,4 @@
-//! JSON schemas of the stored records that are also REST bodies, such as tenants and policies.
+//! JSON schemas of the stored records that are also REST bodies, such as policies and resource groups.
 //!
 //! These types belong to the metadata layer and do not derive `JsonSchema`. Each schema is inferred from a
 //! sample that passes through the type's own serde code, so field names and types follow the type.
@@ -7,7 +7,7 @@ use crate::maps::JsonMap;
 use geminga_broker_catalog::{
     AuthAction, AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
     DelayedDelivery, DispatchRate, InactiveTopicPolicies, OffloadPolicies, Persistence, PublishRate,
-    ResourceGroup, Retention, SchemaCompatibility, SubscribeRate, Tenant,
+    ResourceGroup, Retention, SchemaCompatibility, SubscribeRate,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
@@ -90,7 +90,6 @@ inferred! {
     ResourceGroup: {},
     Retention: { "retentionTimeInMinutes": 60, "retentionSizeInMB": 1024 },
     SubscribeRate: {},
-    Tenant: { "adminRoles": ["admin"], "allowedClusters": ["standalone"] },
 }
 
 impl StoredSchema for AuthAction {

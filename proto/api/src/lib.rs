@@ -23,6 +23,7 @@ pub mod roles;
 pub mod schemas;
 pub mod stats;
 pub mod support;
+pub mod tenants;
 pub mod transactions;
 pub mod users;
 

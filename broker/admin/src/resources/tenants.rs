@@ -2,11 +2,11 @@
 
 use super::replication;
 use crate::query::Query;
-use crate::record_schemas::Stored;
 use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
+use geminga_api::tenants::TenantInfo;
 use geminga_broker_auth::Permission;
 use geminga_broker_catalog::{NamespaceError, Tenant};
 use geminga_common::names::TenantName;
@@ -21,8 +21,8 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, all, SuperUser, list).doc("List tenants"),
         Route::other_methods::<()>(all, SuperUser),
         Route::new(GET, one, SuperUser, get).doc("Get a tenant"),
-        Route::new(PUT, one, SuperUser, create).body::<Stored<Tenant>>().doc("Create a tenant"),
-        Route::new(POST, one, SuperUser, update).body::<Stored<Tenant>>().doc("Update a tenant"),
+        Route::new(PUT, one, SuperUser, create).body::<TenantInfo>().doc("Create a tenant"),
+        Route::new(POST, one, SuperUser, update).body::<TenantInfo>().doc("Update a tenant"),
         Route::new(DELETE, one, SuperUser, delete).query(&[FORCE]).doc("Delete an empty tenant"),
         Route::other_methods::<()>(one, SuperUser),
     ]
@@ -32,11 +32,11 @@ async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>>
     Ok(names(rest.namespaces.tenants()))
 }
 
-async fn get(rest: &Rest, _: &Request, tenant: &TenantName) -> RestResult<Json<Stored<Tenant>>> {
+async fn get(rest: &Rest, _: &Request, tenant: &TenantName) -> RestResult<Json<TenantInfo>> {
     let record =
         rest.namespaces.tenant(tenant).ok_or_else(|| RestError::not_found("Tenant does not exist"))?;
     let allowed_clusters = replication::to_public(rest, &record.allowed_clusters);
-    Ok(Json(Stored(Tenant { allowed_clusters, has_default_quota: false, ..Tenant::clone(&record) })))
+    Ok(Json(TenantInfo { admin_roles: record.admin_roles.clone(), allowed_clusters }))
 }
 
 async fn create(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult {
@@ -64,7 +64,7 @@ async fn delete(rest: &Rest, req: &Request, _: &()) -> RestResult {
 }
 
 fn checked(rest: &Rest, req: &Request) -> Result<Tenant, RestError> {
-    let record: Option<Tenant> = req.body_as()?;
+    let record: Option<TenantInfo> = req.body_as()?;
     let record = record.ok_or_else(|| RestError::precondition("TenantInfo is null"))?;
     if record.allowed_clusters.is_empty() {
         return Err(RestError::precondition("Clusters cannot be null"));
@@ -75,5 +75,6 @@ fn checked(rest: &Rest, req: &Request) -> Result<Tenant, RestError> {
     if record.admin_roles.iter().any(|role| role.trim().is_empty() || role.trim() != role) {
         return Err(RestError::precondition("AdminRoles contains whitespace in the beginning or end."));
     }
-    Ok(Tenant { allowed_clusters: replication::to_stored(rest, &record.allowed_clusters), ..record })
+    let allowed_clusters = replication::to_stored(rest, &record.allowed_clusters);
+    Ok(Tenant { admin_roles: record.admin_roles, allowed_clusters, ..Tenant::default() })
 }

@@ -11,6 +11,7 @@
 //! | `consume`, `sink` | consuming, and the lines that it writes |
 //! | `context`, `credentials`, `session` | where to connect, and as whom |
 //! | `client`, `resource`, `socket`, `refusal`, `error` | HTTP, REST paths, WebSockets and their errors |
+//! | `unknown_fields` | the fields of an answer that this release does not know |
 //! | `liveness` | whether a broker still answers during a long request |
 //! | `partitions` | requests on all partitions of a topic |
 //! | `confirm` | dry runs and confirmations, with the number of messages at stake |
@@ -40,6 +41,7 @@ mod session;
 mod sink;
 mod socket;
 mod units;
+mod unknown_fields;
 
 pub use admin::bookies::drain_if_registered;
 pub use client::Client;

@@ -8,9 +8,10 @@ use crate::output::{Column, details};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::text;
+use crate::unknown_fields::WithUnknown;
 use anyhow::Result;
+use geminga_api::tenants::TenantInfo;
 use reqwest::Method;
-use serde_json::{Map, Value, json};
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Verb {
@@ -61,8 +62,8 @@ pub enum Verb {
     Quota(quotas::Verb),
 }
 
-const FIELDS: &[Column<Value>] =
-    &[("Admin roles", |it| text(&it["adminRoles"])), ("Clusters", |it| text(&it["allowedClusters"]))];
+const FIELDS: &[Column<TenantInfo>] =
+    &[("Admin roles", |it| text(&it.admin_roles)), ("Clusters", |it| text(&it.allowed_clusters))];
 
 impl Verb {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
@@ -70,26 +71,29 @@ impl Verb {
         match &self {
             Self::List => out.names("TENANT", client.get(&Resource::cluster("tenants")).await?),
             Self::Get(Tenant { tenant }) => {
-                let record: Value = client.get(&Resource::tenant(tenant)).await?;
-                out.show(&record, || details(&record, FIELDS))
+                let record: WithUnknown<TenantInfo> = client.get(&Resource::tenant(tenant)).await?;
+                out.show(&record.to_json(), || details(&record.known, FIELDS))
             }
             Self::Create { name: Tenant { tenant }, admin_role, allowed_clusters } => {
-                let mut record = json!({ "adminRoles": admin_role, "allowedClusters": allowed_clusters });
+                let mut record = TenantInfo {
+                    admin_roles: admin_role.iter().cloned().collect(),
+                    allowed_clusters: allowed_clusters.iter().cloned().collect(),
+                };
                 if allowed_clusters.is_empty() {
-                    record["allowedClusters"] = client.get(&Resource::cluster("clusters")).await?;
+                    record.allowed_clusters = client.get(&Resource::cluster("clusters")).await?;
                 }
                 client.write(Method::PUT, &Resource::tenant(tenant), &record).await?;
                 out.done(format_args!("Created tenant {tenant}."))
             }
             Self::Update { name: Tenant { tenant }, admin_role, no_admin_roles, allowed_clusters } => {
-                let mut record: Map<String, Value> = client.get(&Resource::tenant(tenant)).await?;
+                let mut record: WithUnknown<TenantInfo> = client.get(&Resource::tenant(tenant)).await?;
                 if *no_admin_roles || !admin_role.is_empty() {
-                    record.insert("adminRoles".to_owned(), json!(admin_role));
+                    record.known.admin_roles = admin_role.iter().cloned().collect();
                 }
                 if !allowed_clusters.is_empty() {
-                    record.insert("allowedClusters".to_owned(), json!(allowed_clusters));
+                    record.known.allowed_clusters = allowed_clusters.iter().cloned().collect();
                 }
-                client.write(Method::POST, &Resource::tenant(tenant), &record).await?;
+                client.write(Method::POST, &Resource::tenant(tenant), &record.to_json()).await?;
                 out.done(format_args!("Updated tenant {tenant}."))
             }
             Self::Delete { name: Tenant { tenant }, recursion, consent } => {
