@@ -1,7 +1,7 @@
 //! The JSON bodies of the admin REST API. The server, the console and the command line share them, so a renamed field does not compile.
 //!
 //! Doc comments become the descriptions of the OpenAPI document. The command line also reads the answers of the previous
-//! release, so a new field needs a default. ACLs, quotas, mirrors and revoked tokens are stored in these forms too.
+//! release, so a new field needs a default. ACLs, quotas, clusters, mirrors and revoked tokens are stored in these forms too.
 #![allow(missing_docs)] // most fields are named as in Pulsar or Kafka, and need no description
 
 pub mod acls;
@@ -9,6 +9,7 @@ mod arguments;
 mod bodies;
 pub mod bookies;
 mod browse;
+pub mod clusters;
 pub mod connections;
 mod diagnosis;
 pub mod groups;

@@ -1,9 +1,8 @@
 //! Other clusters: their names, addresses and credentials.
 
 mod names;
-mod remote_cluster;
 
+pub use geminga_api::clusters::{Endpoint, Login, RemoteCluster, TlsFiles, addresses};
 pub use names::{
     ClusterNames, PREFIX, is_replicator, producer_name, source_cluster, subscription_name, target_cluster,
 };
-pub use remote_cluster::{Endpoint, Login, RemoteCluster, TlsFiles, addresses};

@@ -23,3 +23,18 @@ impl<T: Serialize> WithUnknown<T> {
         Value::Object(fields)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_api::clusters::RemoteCluster;
+
+    #[test]
+    fn unknown_fields_stay_and_a_cleared_field_is_removed() {
+        let answer =
+            r#"{"new":[null],"authenticationParameters":"token:a","brokerClientTlsEnabled":true,"a":1}"#;
+        let mut record: WithUnknown<RemoteCluster> = serde_json::from_str(answer).unwrap();
+        record.known.authentication_parameters = None;
+        assert_eq!(record.to_json().to_string(), r#"{"a":1,"brokerClientTlsEnabled":true,"new":[null]}"#);
+    }
+}

@@ -5,10 +5,11 @@ use crate::output::{Column, details};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::text;
+use crate::unknown_fields::WithUnknown;
 use anyhow::{Result, bail};
+use geminga_api::clusters::RemoteCluster;
 use geminga_common::error::Code;
 use reqwest::Method;
-use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
 const TOKEN_PLUGIN: &str = "org.apache.pulsar.client.impl.auth.AuthenticationToken";
@@ -53,14 +54,14 @@ pub struct Peer {
     peer_tls_ca_file: Option<String>,
 }
 
-const FIELDS: &[Column<Value>] = &[
-    ("Service URL", |it| text(&it["brokerServiceUrl"])),
-    ("Service URL with TLS", |it| text(&it["brokerServiceUrlTls"])),
-    ("REST API", |it| text(&it["serviceUrl"])),
-    ("REST API with TLS", |it| text(&it["serviceUrlTls"])),
-    ("Connect with TLS", |it| text(&it["brokerClientTlsEnabled"])),
-    ("CA file", |it| text(&it["brokerClientTrustCertsFilePath"])),
-    ("Authentication", |it| text(&it["authenticationPlugin"])),
+const FIELDS: &[Column<RemoteCluster>] = &[
+    ("Service URL", |it| text(&it.broker_service_url)),
+    ("Service URL with TLS", |it| text(&it.broker_service_url_tls)),
+    ("REST API", |it| text(&it.service_url)),
+    ("REST API with TLS", |it| text(&it.service_url_tls)),
+    ("Connect with TLS", |it| text(it.broker_client_tls_enabled)),
+    ("CA file", |it| text(&it.broker_client_trust_certs_file_path)),
+    ("Authentication", |it| text(&it.authentication_plugin)),
 ];
 
 impl Verb {
@@ -68,10 +69,9 @@ impl Verb {
         match self {
             Self::List => out.names("CLUSTER", client.get(&Resource::cluster("clusters")).await?),
             Self::Get(Cluster { cluster }) => {
-                let mut record: Map<String, Value> = client.get(&Resource::peer(&cluster)).await?;
-                record.remove("authenticationParameters");
-                let record = Value::from(record);
-                out.show(&record, || details(&record, FIELDS))
+                let mut record: WithUnknown<RemoteCluster> = client.get(&Resource::peer(&cluster)).await?;
+                record.known.authentication_parameters = None;
+                out.show(&record.to_json(), || details(&record.known, FIELDS))
             }
             Self::Create(peer) => {
                 client.write(Method::PUT, &Resource::peer(&peer.name.cluster), &peer.record()?).await?;
@@ -91,14 +91,21 @@ impl Verb {
 
 impl Peer {
     /// Pulsar's `ClusterData`, which has one TLS switch for both addresses.
-    fn record(&self) -> Result<Value> {
+    fn record(&self) -> Result<RemoteCluster> {
         let Self { peer_url: url, peer_http: http, peer_tls_ca_file: ca, .. } = self;
         let mut record = match [url, http].map(|url| url.split_once("://").unwrap_or_default().0) {
-            ["pulsar", "http"] if ca.is_none() => json!({ "brokerServiceUrl": url, "serviceUrl": http }),
-            ["pulsar+ssl", "https"] => json!({
-                "brokerServiceUrlTls": url, "serviceUrlTls": http,
-                "brokerClientTlsEnabled": true, "brokerClientTrustCertsFilePath": ca,
-            }),
+            ["pulsar", "http"] if ca.is_none() => RemoteCluster {
+                broker_service_url: Some(url.clone()),
+                service_url: Some(http.clone()),
+                ..RemoteCluster::default()
+            },
+            ["pulsar+ssl", "https"] => RemoteCluster {
+                broker_service_url_tls: Some(url.clone()),
+                service_url_tls: Some(http.clone()),
+                broker_client_tls_enabled: true,
+                broker_client_trust_certs_file_path: ca.clone(),
+                ..RemoteCluster::default()
+            },
             _ => bail!(
                 "{}: cannot use the peer URLs {url} and {http}. Pass pulsar+ssl:// and https://, or else pulsar:// \
                  and http:// without --peer-tls-ca-file",
@@ -106,9 +113,9 @@ impl Peer {
             ),
         };
         if let Some(path) = &self.peer_token_file {
-            record["authenticationPlugin"] = TOKEN_PLUGIN.into();
-            record["authenticationParameters"] =
-                format!("token:{}", read_token(path, "--peer-token-file")?).into();
+            record.authentication_plugin = Some(TOKEN_PLUGIN.to_owned());
+            record.authentication_parameters =
+                Some(format!("token:{}", read_token(path, "--peer-token-file")?));
         }
         Ok(record)
     }
