@@ -3,6 +3,7 @@
 use super::api::{ApiError, PartialPosition};
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
+use geminga_api::registry::RegistryError;
 use geminga_api::{ErrorBody, MessageId};
 use geminga_broker_auth::AuthError;
 use geminga_broker_catalog::{NamespaceError, ResolveError};
@@ -116,7 +117,7 @@ impl RestError {
 
     pub(super) fn into_response(self) -> Response<Body> {
         let body = match self.registry_code {
-            Some(code) => json!({ "error_code": code, "message": self.reason }),
+            Some(error_code) => json!(RegistryError { error_code, message: self.reason }),
             None => json!(ErrorBody { reason: self.reason }),
         };
         with_type(self.status, JSON, body.to_string())

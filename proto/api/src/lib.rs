@@ -20,6 +20,7 @@ pub mod mirrors;
 mod overview;
 mod partitioned_stats;
 pub mod quotas;
+pub mod registry;
 pub mod roles;
 pub mod schemas;
 pub mod stats;

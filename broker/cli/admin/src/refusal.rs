@@ -2,6 +2,7 @@
 
 use crate::resource::Resource;
 use geminga_api::ErrorBody;
+use geminga_api::registry::RegistryError;
 use geminga_common::error::Code;
 use reqwest::StatusCode;
 use std::fmt::{self, Display};
@@ -20,8 +21,7 @@ impl Refusal {
     pub(crate) fn new(url: &str, resource: &Resource, status: StatusCode, body: &[u8]) -> Self {
         let standard = status.canonical_reason().unwrap_or_default();
         let reason = serde_json::from_slice::<ErrorBody>(body).ok().map(|body| body.reason);
-        let of_registry =
-            || Some(serde_json::from_slice::<serde_json::Value>(body).ok()?["message"].as_str()?.to_owned());
+        let of_registry = || serde_json::from_slice::<RegistryError>(body).ok().map(|body| body.message);
         let reason = reason.or_else(|| resource.path.starts_with("/registry/").then(of_registry)?);
         // The API answers an unknown route with the standard phrase of the status.
         let reason = reason.filter(|reason| reason != standard);

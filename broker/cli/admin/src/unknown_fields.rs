@@ -28,6 +28,7 @@ impl<T: Serialize> WithUnknown<T> {
 mod tests {
     use super::*;
     use geminga_api::clusters::RemoteCluster;
+    use geminga_api::registry::SubjectVersion;
 
     #[test]
     fn unknown_fields_stay_and_a_cleared_field_is_removed() {
@@ -36,5 +37,12 @@ mod tests {
         let mut record: WithUnknown<RemoteCluster> = serde_json::from_str(answer).unwrap();
         record.known.authentication_parameters = None;
         assert_eq!(record.to_json().to_string(), r#"{"a":1,"brokerClientTlsEnabled":true,"new":[null]}"#);
+    }
+
+    #[test]
+    fn a_type_with_a_flattened_field_is_printed_as_it_was_received() {
+        let answer = r#"{"guid":"g","id":7,"new":1,"schema":"{}","subject":"s","version":2}"#;
+        let found: WithUnknown<SubjectVersion> = serde_json::from_str(answer).unwrap();
+        assert_eq!(found.to_json().to_string(), answer);
     }
 }

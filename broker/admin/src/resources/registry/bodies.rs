@@ -8,9 +8,9 @@ use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Json, RestError, RestResult};
 use crate::state::Rest;
+use geminga_api::registry::{RegisteredSchema, SubjectUpload, SubjectVersion};
 use geminga_broker_schema::subjects::{Format, Imported, Origin, Reference, Schema, Version, serialized};
 use geminga_common::low_priority::INLINE_BYTES;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 pub(super) const DELETED: Query = Query::flag("deleted", "Include soft deleted versions.");
@@ -43,19 +43,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct SchemaBody {
-    schema: String,
-    #[serde(default)]
-    schema_type: Format,
-    #[serde(default)]
-    references: Vec<Reference>,
-    id: Option<i32>,
-    version: Option<i32>,
-}
-
-fn parse_schema(body: &[u8]) -> RestResult<SchemaBody> {
+fn parse_schema(body: &[u8]) -> RestResult<SubjectUpload<Format, Reference>> {
     let body = object(body)?;
     if let Some(field) =
         ["metadata", "ruleSet", "schemaTagsToAdd"].into_iter().find(|it| body.contains_key(*it))
@@ -86,21 +74,21 @@ pub(super) async fn schema(
 }
 
 /// The schema with this id, in the format that the query asks for.
-pub(super) async fn describe(req: &Request, registry: &Registry, id: u32) -> RestResult<Value> {
+pub(super) async fn describe(req: &Request, registry: &Registry, id: u32) -> RestResult<RegisteredSchema> {
     let schema = registry.subjects.schema(id).await?;
-    let mut body = json!({ "guid": schema.source_guid.as_ref().unwrap_or(&schema.guid) });
-    if schema.format != Format::Avro {
-        body["schemaType"] = json!(schema.format);
-    }
-    if !schema.references.is_empty() {
-        body["references"] = json!(schema.references);
-    }
-    body["schema"] = match req.query(FORMAT) {
-        None | Some("") => schema.text.into(),
-        Some("serialized") => serialized(&registry.subjects, schema).await?.into(),
+    let guid = schema.source_guid.as_ref().unwrap_or(&schema.guid).clone();
+    let references = schema.references.iter().map(|it| json!(it)).collect();
+    let schema_type = match schema.format {
+        Format::Avro => None,
+        Format::Protobuf => Some("PROTOBUF".to_owned()),
+        Format::Json => Some("JSON".to_owned()),
+    };
+    let text = match req.query(FORMAT) {
+        None | Some("") => schema.text,
+        Some("serialized") => serialized(&registry.subjects, schema).await?,
         Some(_) => return Err(RestError::bad_request("the only format is serialized")),
     };
-    Ok(body)
+    Ok(RegisteredSchema { guid, references, schema: text, schema_type })
 }
 
 /// A version with its schema.
@@ -109,15 +97,15 @@ pub(super) async fn describe_version(
     registry: &Registry,
     subject: &str,
     version: &Version,
-) -> RestResult<Value> {
-    let mut body = describe(req, registry, version.id).await?;
-    body["subject"] = subject.into();
-    body["version"] = version.number.into();
-    body["id"] = version.id.into();
-    if version.deleted {
-        body["deleted"] = true.into();
-    }
-    Ok(body)
+) -> RestResult<SubjectVersion> {
+    let definition = describe(req, registry, version.id).await?;
+    Ok(SubjectVersion {
+        subject: subject.to_owned(),
+        version: version.number,
+        id: version.id,
+        deleted: version.deleted,
+        definition,
+    })
 }
 
 /// The items that `offset` and `limit` select.

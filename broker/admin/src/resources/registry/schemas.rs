@@ -5,9 +5,10 @@ use super::bodies::{self, Answer, DELETED, FORMAT, PAGE, PREFIX, describe, descr
 use super::{CLIENT, path};
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{Json, RestResult, Text};
+use crate::response::{Json, RestResult, SortedJson, Text};
 use crate::route::{GET, Route};
 use crate::state::Rest;
+use geminga_api::registry::{RegisteredSchema, SubjectVersion};
 use geminga_broker_schema::subjects::SubjectError;
 use serde_json::json;
 
@@ -53,7 +54,11 @@ async fn types(_: &Rest, _: &Request, _: &Registry) -> Answer {
     Ok(Json(json!(["JSON", "PROTOBUF", "AVRO"])))
 }
 
-async fn list(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+async fn list(
+    rest: &Rest,
+    req: &Request,
+    registry: &Registry,
+) -> RestResult<SortedJson<Vec<SubjectVersion>>> {
     let subjects = registry.subjects.list(bodies::prefix(req)).await?;
     let mut versions = Vec::new();
     for (name, all) in subjects.iter().filter(|(name, _)| registry.may_read(rest, name)) {
@@ -64,7 +69,7 @@ async fn list(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     for (name, version) in page(req, versions)? {
         described.push(describe_version(req, registry, name, version).await?);
     }
-    Ok(Json(described.into()))
+    Ok(SortedJson(described))
 }
 
 /// The id that the path names, if the client may read its schema.
@@ -78,12 +83,12 @@ async fn readable_id(rest: &Rest, req: &Request, registry: &Registry) -> RestRes
     registry.check(rest, subject.ok_or(SubjectError::SchemaNotFound)?, false).map(|()| id)
 }
 
-async fn get(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
-    Ok(Json(describe(req, registry, readable_id(rest, req, registry).await?).await?))
+async fn get(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<SortedJson<RegisteredSchema>> {
+    Ok(SortedJson(describe(req, registry, readable_id(rest, req, registry).await?).await?))
 }
 
 async fn text(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<Text> {
-    Ok(Text(get(rest, req, registry).await?.0["schema"].as_str().unwrap_or_default().to_owned()))
+    Ok(Text(get(rest, req, registry).await?.0.schema))
 }
 
 async fn readable_versions(

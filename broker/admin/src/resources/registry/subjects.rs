@@ -5,9 +5,10 @@ use super::bodies::{self, Answer, DELETED, FORMAT, PAGE, PREFIX, describe_versio
 use super::{ADMINISTRATOR, CLIENT, path};
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{Json, RestResult, Text};
+use crate::response::{Json, RestResult, SortedJson, Text};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
+use geminga_api::registry::{SubjectCompatibility, SubjectVersion};
 use geminga_broker_schema::subjects::{Selector, Version, deletion, registration};
 use serde_json::{Value, json};
 
@@ -88,13 +89,13 @@ async fn selected(
     Ok((name, version))
 }
 
-async fn get(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+async fn get(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<SortedJson<SubjectVersion>> {
     let (name, version) = selected(rest, req, registry, req.flag(DELETED)).await?;
-    Ok(Json(describe_version(req, registry, &name, &version).await?))
+    Ok(SortedJson(describe_version(req, registry, &name, &version).await?))
 }
 
 async fn text(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<Text> {
-    Ok(Text(get(rest, req, registry).await?.0["schema"].as_str().unwrap_or_default().to_owned()))
+    Ok(Text(get(rest, req, registry).await?.0.definition.schema))
 }
 
 async fn referrers(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
@@ -102,33 +103,34 @@ async fn referrers(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
     Ok(Json(page(req, registry.subjects.referrers(&name, &version, false).await?)?.into()))
 }
 
-async fn find(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+async fn find(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<SortedJson<SubjectVersion>> {
     let name = registry.readable(rest, req)?;
     let (schema, _) = bodies::schema(rest, req, registry).await?;
     let version = registration::find(&registry.subjects, &name, schema, req.flag(DELETED)).await?;
-    Ok(Json(describe_version(req, registry, &name, &version).await?))
+    Ok(SortedJson(describe_version(req, registry, &name, &version).await?))
 }
 
-async fn register(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+async fn register(rest: &Rest, req: &Request, registry: &Registry) -> RestResult<SortedJson<SubjectVersion>> {
     let name = subject(req)?;
     let (schema, imported) = bodies::schema(rest, req, registry).await?;
     registry.check(rest, &name, true)?;
     registry.join(rest, &name).await?;
     let version = registration::register(&registry.subjects, &name, schema, imported).await?;
     registry.join(rest, &name).await?;
-    Ok(Json(describe_version(req, registry, &name, &version).await?))
+    Ok(SortedJson(describe_version(req, registry, &name, &version).await?))
 }
 
-async fn compatibility(rest: &Rest, req: &Request, registry: &Registry) -> Answer {
+async fn compatibility(
+    rest: &Rest,
+    req: &Request,
+    registry: &Registry,
+) -> RestResult<Json<SubjectCompatibility>> {
     let name = registry.readable(rest, req)?;
     let (schema, _) = bodies::schema(rest, req, registry).await?;
     registry.join(rest, &name).await?;
     let conflicts = registration::test(&registry.subjects, &name, schema, selector(req)?).await?;
-    let mut body = json!({ "is_compatible": conflicts.is_empty() });
-    if req.flag(VERBOSE) {
-        body["messages"] = conflicts.into();
-    }
-    Ok(Json(body))
+    let is_compatible = conflicts.is_empty();
+    Ok(Json(SubjectCompatibility { is_compatible, messages: req.flag(VERBOSE).then_some(conflicts) }))
 }
 
 async fn delete(_: &Rest, req: &Request, registry: &Registry) -> Answer {

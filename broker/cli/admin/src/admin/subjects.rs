@@ -7,11 +7,14 @@ use crate::output::escape;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::text;
+use crate::unknown_fields::WithUnknown;
 use anyhow::Result;
+use geminga_api::registry::{SubjectCompatibility, SubjectUpload, SubjectVersion};
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -101,7 +104,7 @@ impl Subject {
 }
 
 impl Definition {
-    async fn post(&self, session: &Session, resource: &Resource) -> Result<Value> {
+    async fn post<T: DeserializeOwned>(&self, session: &Session, resource: &Resource) -> Result<T> {
         let name = self.file.to_string_lossy().to_lowercase();
         let schema = read_definition(Some(&self.file))?;
         let kind = match self.kind.0.as_deref() {
@@ -109,7 +112,7 @@ impl Definition {
             None if name.ends_with(".proto") && serde_json::from_str::<Value>(&schema).is_err() => "protobuf",
             None => "avro",
         };
-        let body = json!({ "schemaType": kind.to_uppercase(), "schema": schema });
+        let body = SubjectUpload::new(kind.to_uppercase(), schema);
         session.client.exchange(Method::POST, resource, &body).await
     }
 }
@@ -127,24 +130,26 @@ impl Verb {
             }
             Self::Get { subject, version } => {
                 let version = version.map_or("latest".to_owned(), |it| it.to_string());
-                let schema: Value = client.get(&versions(&subject).at(version)).await?;
-                let shown = text(&schema["schema"]).replace('\t', "    ");
-                out.show(&schema, || shown.lines().map(escape).collect::<Vec<_>>().join("\n"))
+                let found: WithUnknown<SubjectVersion> = client.get(&versions(&subject).at(version)).await?;
+                let shown = found.known.definition.schema.replace('\t', "    ");
+                out.show(&found.to_json(), || shown.lines().map(escape).collect::<Vec<_>>().join("\n"))
             }
             Self::Upload(definition) => {
-                let stored = definition.post(session, &versions(&definition.subject)).await?;
-                out.show(&stored, || {
-                    format!("The schema is version {}, and has the id {}.", stored["version"], stored["id"])
+                let stored: WithUnknown<SubjectVersion> =
+                    definition.post(session, &versions(&definition.subject)).await?;
+                let SubjectVersion { version, id, .. } = &stored.known;
+                out.show(&stored.to_json(), || {
+                    format!("The schema is version {version}, and has the id {id}.")
                 })
             }
             Self::Check(definition) => {
                 let test =
                     definition.subject.below("compatibility/subjects").at("versions").with("verbose", true);
-                let result = definition.post(session, &test).await?;
-                if result["is_compatible"] != true {
-                    return Err(coded(Code::INCOMPATIBLE_SCHEMA, text(&result["messages"])));
+                let result: WithUnknown<SubjectCompatibility> = definition.post(session, &test).await?;
+                if !result.known.is_compatible {
+                    return Err(coded(Code::INCOMPATIBLE_SCHEMA, text(&result.known.messages)));
                 }
-                out.show(&result, || "The schema is compatible.".to_owned())
+                out.show(&result.to_json(), || "The schema is compatible.".to_owned())
             }
             Self::Delete { subject, consent } => {
                 client.call(Method::GET, &versions(&subject)).await?;
