@@ -19,6 +19,7 @@ pub mod inventory;
 pub mod mirrors;
 mod overview;
 mod partitioned_stats;
+pub mod produce;
 pub mod quotas;
 pub mod registry;
 pub mod roles;

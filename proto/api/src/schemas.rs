@@ -58,3 +58,19 @@ pub struct CompatibilityResult<Strategy = String> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
+
+/// The latest version and all versions.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct SchemaMetadata {
+    pub info: VersionLocation,
+    pub index: Vec<VersionLocation>,
+}
+
+/// The ledger and entry ids are always -1, because schemas are kept in the metadata store.
+#[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VersionLocation {
+    pub ledger_id: i64,
+    pub entry_id: i64,
+    pub version: u64,
+}

@@ -6,6 +6,7 @@ use super::visit::{Visit, section};
 use crate::paths;
 use crate::response::{RestError, RestResult};
 use axum::http::Method;
+use geminga_api::users::NewPassword;
 use geminga_common::names::{Domain, NamespaceName, TopicName, percent_encode};
 use serde_json::json;
 
@@ -26,7 +27,8 @@ pub(super) async fn show(visit: &Visit<'_>) -> RestResult<Outcome> {
 
 pub(super) async fn change_user(visit: &Visit<'_>) -> RestResult<Outcome> {
     let path = format!("{}/{}", users_path(&visit.namespace()?), percent_encode(visit.required("user")?));
-    let password = || visit.required("password").map(|it| Some(json!({ "password": it })));
+    let to_body = |text: &str| json!(NewPassword { password: Some(text.to_owned()), mosquitto_hash: None });
+    let password = || visit.required("password").map(to_body).map(Some);
     let (method, body, notice) = match visit.required("run")? {
         "delete" => (Method::DELETE, None, "deleted"),
         "password" => (Method::POST, password()?, "password"),

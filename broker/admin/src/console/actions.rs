@@ -7,6 +7,7 @@ use crate::browse::Cursor;
 use crate::paths;
 use crate::response::{RestError, RestResult};
 use axum::http::{Method, StatusCode};
+use geminga_api::produce::ProduceResponse;
 use geminga_api::schemas::SchemaInfo;
 use geminga_api::{RedriveRequest, RedriveResult};
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName, percent_encode};
@@ -65,7 +66,8 @@ pub(super) async fn publish(visit: &Visit<'_>) -> RestResult<Outcome> {
     }
     let answer =
         visit.call(Method::POST, &format!("/topics/{}", paths::topic_name(&topic)), Some(request)).await?;
-    match answer["messagePublishResults"][0]["errorMsg"].as_str() {
+    let answer: ProduceResponse = crate::request::typed(answer)?;
+    match answer.message_publish_results.into_iter().find_map(|result| result.error_msg) {
         Some(reason) => Err(RestError::new(StatusCode::SERVICE_UNAVAILABLE, reason)),
         None => Ok(done("publish", &topic, "published")),
     }

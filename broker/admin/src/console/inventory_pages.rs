@@ -6,9 +6,11 @@ use super::visit::{PAGE_ROWS, Visit, section};
 use crate::paths;
 use crate::response::{RestError, RestResult};
 use axum::http::Method;
+use geminga_api::inventory::MqttSession;
 use geminga_common::error::Code;
 use geminga_common::names::NamespaceName;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 /// A REST collection below a namespace, and the page that lists it.
 pub(super) struct Collection {
@@ -28,13 +30,17 @@ impl Collection {
     }
 
     /// The item that the request names.
-    pub(super) async fn find(&self, visit: &Visit<'_>) -> RestResult<Value> {
+    pub(super) async fn find<T: DeserializeOwned>(
+        &self,
+        visit: &Visit<'_>,
+        name_of: fn(&T) -> &str,
+    ) -> RestResult<T> {
         let name = visit.required("name")?;
         let query = paths::query([("from", Some(name)), ("limit", Some("1"))]);
-        let page = visit.get(&visit.in_namespace(&format!("/{}{query}", self.route))?).await?;
+        let page: Vec<T> = visit.read(&visit.in_namespace(&format!("/{}{query}", self.route))?).await?;
         let missing =
             || RestError::not_found(format!("{}: {name:?} is not among the {}", Code::NOT_FOUND, self.page));
-        page.get(0).filter(|it| it["name"] == name).cloned().ok_or_else(missing)
+        page.into_iter().next().filter(|it| name_of(it) == name).ok_or_else(missing)
     }
 }
 
@@ -62,7 +68,7 @@ pub(super) async fn list(visit: &Visit<'_>, of: &Collection) -> RestResult<Outco
 }
 
 pub(super) async fn session(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let session = SESSIONS.find(visit).await?;
+    let session = SESSIONS.find::<MqttSession>(visit, |it| it.name.as_str()).await?;
     let explain = section(visit.get(&SESSIONS.item(visit, "/explain", visit.required("name")?)?).await);
     Ok(Outcome::Page(
         "session",

@@ -6,7 +6,9 @@ use super::visit::{Visit, section};
 use crate::paths;
 use crate::response::{RestError, RestResult};
 use axum::http::Method;
-use geminga_api::inventory::{AmqpExchange, NewBinding, NewExchange, NewQueue, QueueRedriveRequest};
+use geminga_api::inventory::{
+    AmqpExchange, AmqpQueue, NewBinding, NewExchange, NewQueue, QueueRedriveRequest,
+};
 use geminga_api::parse_argument;
 use serde_json::{Value, json};
 
@@ -19,7 +21,7 @@ fn arguments(visit: &Visit<'_>) -> RestResult<serde_json::Map<String, Value>> {
 
 /// `result` is that of the purge or redrive that the request has run.
 pub(super) async fn queue(visit: &Visit<'_>, result: Option<Value>) -> RestResult<Outcome> {
-    let queue = QUEUES.find(visit).await?;
+    let queue = QUEUES.find::<AmqpQueue>(visit, |it| it.name.as_str()).await?;
     let name = visit.required("name")?;
     let explain = section(visit.get(&QUEUES.item(visit, "/explain", name)?).await);
     let exchanges: Vec<AmqpExchange> = visit.read(&visit.in_namespace("/amqpExchanges?limit=1000")?).await?;
@@ -45,7 +47,7 @@ pub(super) async fn queue(visit: &Visit<'_>, result: Option<Value>) -> RestResul
 }
 
 pub(super) async fn exchange(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let exchange = EXCHANGES.find(visit).await?;
+    let exchange = EXCHANGES.find::<AmqpExchange>(visit, |it| it.name.as_str()).await?;
     Ok(Outcome::Page("exchange", json!({ "namespace": visit.namespace()?, "exchange": exchange })))
 }
 

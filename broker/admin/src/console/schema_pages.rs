@@ -4,10 +4,27 @@ use super::render::Outcome;
 use super::topic_pages::choose_namespace;
 use super::visit::{PAGE_ROWS, Visit, section};
 use crate::concurrent::join_all;
+use crate::request::typed;
 use crate::response::RestResult;
 use axum::http::Method;
+use geminga_api::registry::{SubjectCompatibility, SubjectUpload, SubjectVersion};
+use geminga_api::schemas::{CompatibilityResult, SchemaInfo, SchemaMetadata, SchemaUpload};
 use geminga_common::names::{NamespaceName, percent_encode};
 use serde_json::{Value, json};
+
+/// The type of a schema whose answer names none.
+const DEFAULT_TYPE: &str = "AVRO";
+
+/// A version as the templates read it.
+#[derive(serde::Serialize)]
+struct ShownVersion {
+    version: u64,
+    id: Option<u32>,
+    #[serde(rename = "type")]
+    kind: String,
+    created: Option<u64>,
+    text: String,
+}
 
 /// A topic's schema or a subject. Both have numbered versions, but different routes and bodies.
 struct Schema<'a> {
@@ -36,13 +53,27 @@ impl<'a> Schema<'a> {
     async fn version(&self, visit: &Visit<'_>, number: Option<u64>) -> RestResult<Value> {
         let suffix = number.map(|it| format!("/{it}"));
         let of_subject = format!("/versions{}", suffix.as_deref().unwrap_or("/latest"));
-        let it =
-            visit.get(&self.path(&format!("/schema{}", suffix.unwrap_or_default()), &of_subject)).await?;
-        let text = it[if self.is_subject { "schema" } else { "data" }].as_str().unwrap_or_default();
-        let kind = it["type"].as_str().or(it["schemaType"].as_str()).unwrap_or("AVRO");
-        Ok(json!({
-            "version": it["version"], "id": it["id"], "type": kind, "created": it["timestamp"], "text": indented(text),
-        }))
+        let path = self.path(&format!("/schema{}", suffix.unwrap_or_default()), &of_subject);
+        let shown = if self.is_subject {
+            let found: SubjectVersion = visit.read(&path).await?;
+            ShownVersion {
+                version: u64::from(found.version),
+                id: Some(found.id),
+                kind: found.definition.schema_type.unwrap_or_else(|| DEFAULT_TYPE.to_owned()),
+                created: None,
+                text: indented(&found.definition.schema),
+            }
+        } else {
+            let found: SchemaInfo = visit.read(&path).await?;
+            ShownVersion {
+                version: found.version,
+                id: None,
+                kind: found.kind.unwrap_or_else(|| DEFAULT_TYPE.to_owned()),
+                created: Some(found.timestamp),
+                text: indented(&found.data),
+            }
+        };
+        Ok(json!(shown))
     }
 }
 
@@ -87,11 +118,12 @@ pub(super) async fn list(visit: &Visit<'_>) -> RestResult<Outcome> {
     let (known, namespace) = choose_namespace(visit)?;
     let mut data = json!({ "namespaces": known, "namespace": namespace });
     if let Some(namespace) = &namespace {
-        let topics = visit.get(&format!("{}/schemas", crate::paths::namespace(namespace))).await?;
-        let subjects = visit.get(&format!("/registry/{namespace}/subjects")).await?;
+        let topics: Vec<String> =
+            visit.read(&format!("{}/schemas", crate::paths::namespace(namespace))).await?;
+        let subjects: Vec<String> = visit.read(&format!("/registry/{namespace}/subjects")).await?;
         let mut all = Vec::new();
         for (names, is_subject) in [(&topics, false), (&subjects, true)] {
-            let names = names.as_array().into_iter().flatten().filter_map(Value::as_str);
+            let names = names.iter().map(String::as_str);
             let matching = names.filter(|name| name.contains(visit.field("search").unwrap_or_default()));
             all.extend(matching.map(|name| Schema { namespace: namespace.clone(), name, is_subject }));
         }
@@ -108,12 +140,14 @@ pub(super) async fn list(visit: &Visit<'_>) -> RestResult<Outcome> {
 }
 
 /// `conflicts` is the result of the check that the request has run.
-pub(super) async fn detail(visit: &Visit<'_>, conflicts: Option<Value>) -> RestResult<Outcome> {
+pub(super) async fn detail(visit: &Visit<'_>, conflicts: Option<Vec<String>>) -> RestResult<Outcome> {
     let schema = Schema::of(visit)?;
     let shown = schema.version(visit, visit.number("version")?).await?;
     let listed = visit.get(&schema.path("/metadata", "/versions")).await?;
-    let index = listed["index"].as_array().map(|all| all.iter().map(|it| it["version"].clone()).collect());
-    let versions: Value = index.unwrap_or(listed);
+    let versions: Vec<u64> = match schema.is_subject {
+        true => typed(listed)?,
+        false => typed::<SchemaMetadata>(listed)?.index.iter().map(|it| it.version).collect(),
+    };
     let data = json!({ "namespace": schema.namespace, "schema": shown, "versions": versions, "conflicts": conflicts });
     Ok(Outcome::Page("schema", data))
 }
@@ -123,8 +157,11 @@ pub(super) async fn upload(visit: &Visit<'_>) -> RestResult<Outcome> {
     let schema = Schema::of(visit)?;
     let kind = visit.required("type")?.trim().to_uppercase();
     // Browsers send the line breaks of a text area as CRLF.
-    let mut body = json!({ "schema": visit.field("definition").unwrap_or_default().replace("\r\n", "\n") });
-    body[if schema.is_subject { "schemaType" } else { "type" }] = kind.into();
+    let definition = visit.field("definition").unwrap_or_default().replace("\r\n", "\n");
+    let body = match schema.is_subject {
+        true => json!(SubjectUpload::new(kind, definition)),
+        false => json!(SchemaUpload { kind, schema: Some(definition), properties: None }),
+    };
     if visit.field("check").is_none() {
         visit.call(Method::POST, &schema.path("/schema", "/versions"), Some(body)).await?;
         return Ok(visit.done("schema", &["kind", "name"], "schema"));
@@ -138,10 +175,10 @@ pub(super) async fn upload(visit: &Visit<'_>) -> RestResult<Outcome> {
         false => schema.path("/compatibility", ""),
     };
     let result = visit.call(Method::POST, &path, Some(body)).await?;
-    let conflicts = result
-        .get("messages")
-        .cloned()
-        .unwrap_or_else(|| result.get("reason").into_iter().cloned().collect());
+    let conflicts: Vec<String> = match schema.is_subject {
+        true => typed::<SubjectCompatibility>(result)?.messages.unwrap_or_default(),
+        false => typed::<CompatibilityResult>(result)?.reason.into_iter().collect(),
+    };
     detail(visit, Some(conflicts)).await
 }
 

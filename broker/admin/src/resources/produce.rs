@@ -5,6 +5,7 @@ use crate::request::{Request, number};
 use crate::response::{Json, RestError, RestResult};
 use crate::route::{POST, Route};
 use crate::state::Rest;
+use geminga_api::produce::{ProduceResponse, PublishResult};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_schema::{SchemaData, SchemaVersion};
 use geminga_broker_websocket::Failure;
@@ -12,7 +13,7 @@ use geminga_broker_websocket::gateway::{MessageId, PENDING_MAX, Publisher, Publi
 use geminga_broker_websocket::producer_message::ProducerMessage;
 use geminga_common::names::TopicName;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// Pulsar's error code of a message that was not confirmed.
 const SEND_FAILED: u8 = 2;
@@ -43,30 +44,6 @@ struct ProduceRequest {
     value_schema: Option<String>,
     /// Not supported.
     key_schema: Option<String>,
-}
-
-/// The result of each message, in the order of the request.
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct ProduceResponse {
-    message_publish_results: Vec<PublishResult>,
-    /// -1 for raw bytes.
-    schema_version: i64,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct PublishResult {
-    /// `ledger:entry:partition`; absent if the message has failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    message_id: Option<String>,
-    /// 0 if the message is durable.
-    error_code: u8,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error_msg: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    context: Option<String>,
-    schema_version: i64,
 }
 
 /// The topic, or the partition that the path names.

@@ -11,7 +11,8 @@ use crate::state::Rest;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use geminga_api::schemas::{
-    CompatibilityResult, SchemaInfo, SchemaList, SchemaUpload, UploadedSchema, VersionNumber,
+    CompatibilityResult, SchemaInfo, SchemaList, SchemaMetadata, SchemaUpload, UploadedSchema,
+    VersionLocation, VersionNumber,
 };
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::{Deleted, SchemaCompatibility};
@@ -20,8 +21,7 @@ use geminga_broker_schema::{
     SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema, join_key_value, split_key_value,
 };
 use geminga_common::names::{Domain, TopicName};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -64,22 +64,6 @@ pub(crate) fn namespace_routes() -> Vec<Route> {
         )
         .doc("List the local names of the topics that have a schema (Geminga extension)"),
     ]
-}
-
-/// The latest version and all versions.
-#[derive(Serialize, JsonSchema)]
-struct SchemaMetadata {
-    info: VersionLocation,
-    index: Vec<VersionLocation>,
-}
-
-/// The ledger and entry ids are always -1, because schemas are kept in the metadata store.
-#[derive(Clone, Copy, Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct VersionLocation {
-    ledger_id: i64,
-    entry_id: i64,
-    version: u64,
 }
 
 fn version_number(version: SchemaVersion) -> VersionNumber {

@@ -13,6 +13,7 @@ use anyhow::{Result, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{SinkExt as _, StreamExt as _};
+use geminga_api::produce::{ProduceResponse, PublishResult};
 use geminga_api::schemas::SchemaInfo;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
@@ -105,12 +106,6 @@ impl<'a> Outgoing<'a> {
 struct Answer {
     error_code: u8,
     error_msg: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Answers {
-    message_publish_results: Vec<Answer>,
 }
 
 impl Args {
@@ -299,7 +294,7 @@ impl Run {
             ));
         };
         let request = json!({ "schemaVersion": version, "messages": messages });
-        let Answers { message_publish_results } =
+        let ProduceResponse { message_publish_results, .. } =
             match client.exchange(Method::POST, resource, &request).await {
                 Ok(answers) => answers,
                 Err(error) => match status_of(&error) {
@@ -317,10 +312,10 @@ impl Run {
                 },
             };
         self.sent += records.len() as u64;
-        records
-            .iter()
-            .zip(message_publish_results)
-            .for_each(|(record, answer)| self.answered(record.line, answer));
+        for (record, result) in records.iter().zip(message_publish_results) {
+            let PublishResult { error_code, error_msg, .. } = result;
+            self.answered(record.line, Answer { error_code, error_msg });
+        }
         Ok(Ok(()))
     }
 }
