@@ -18,8 +18,9 @@ pub struct SchemaUpload {
 }
 
 /// One version of a schema.
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")] // an import reads it from Pulsar, which may omit fields
+#[schemars(!default)]
 pub struct SchemaInfo {
     pub data: String,
     pub properties: BTreeMap<String, String>,
@@ -30,8 +31,9 @@ pub struct SchemaInfo {
     pub version: u64,
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[schemars(!default)]
 pub struct SchemaList {
     pub get_schema_responses: Vec<SchemaInfo>,
 }

@@ -254,7 +254,8 @@ impl Client {
         serde_json::from_slice(body).map_err(|_| self.unexpected(resource))
     }
 
-    fn unexpected(&self, resource: &Resource) -> anyhow::Error {
+    /// The error for an answer that has the wrong form.
+    pub(crate) fn unexpected(&self, resource: &Resource) -> anyhow::Error {
         let url = &self.url;
         let path = &resource.path;
         let text =

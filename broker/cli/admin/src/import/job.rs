@@ -9,6 +9,7 @@ use anyhow::Result;
 use geminga_common::names::NameError;
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -100,7 +101,21 @@ impl<'c> Job<'c> {
 
     /// The target's value, or null if the resource does not exist yet.
     pub(super) async fn existing(&self, resource: &Resource) -> Result<Value> {
-        Ok(unless(StatusCode::NOT_FOUND, self.target.get(resource).await)?.unwrap_or_default())
+        Ok(self.existing_as::<Value>(resource).await?.unwrap_or_default())
+    }
+
+    /// The target's value, or `None` if the resource does not exist yet.
+    pub(super) async fn existing_as<T: DeserializeOwned>(&self, resource: &Resource) -> Result<Option<T>> {
+        Ok(unless(StatusCode::NOT_FOUND, self.target.get::<Option<T>>(resource).await)?.flatten())
+    }
+
+    /// Parses an object that the source has returned for `resource`.
+    pub(super) fn parse_source<T: DeserializeOwned + Default>(
+        &self,
+        resource: &Resource,
+        answer: Value,
+    ) -> Result<T> {
+        parse_without_nulls(answer).map_err(|_| self.source.unexpected(resource))
     }
 
     /// Makes a change unless this is a dry run. Every change goes through here. Returns false if it was refused.
@@ -153,5 +168,46 @@ impl<'c> Job<'c> {
             format!("{table}{copied} {verb}, {same} already there, {skipped} skipped, {failed} failed.{end}")
         })?;
         Ok(if failed == 0 { ExitCode::SUCCESS } else { INCOMPLETE.into() })
+    }
+}
+
+/// Treats null fields and elements as absent, and any answer other than an object as unset.
+fn parse_without_nulls<T: DeserializeOwned + Default>(mut answer: Value) -> serde_json::Result<T> {
+    remove_nulls(&mut answer);
+    if answer.is_object() { serde_json::from_value(answer) } else { Ok(T::default()) }
+}
+
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Array(elements) => {
+            elements.retain(|element| !element.is_null());
+            elements.iter_mut().for_each(remove_nulls);
+        }
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_api::schemas::SchemaList;
+    use geminga_api::tenants::TenantInfo;
+
+    #[test]
+    fn the_source_may_send_null_absent_and_unknown_fields() {
+        let answer = json!({ "adminRoles": ["boss", null], "allowedClusters": null, "new": 1 });
+        let tenant: TenantInfo = parse_without_nulls(answer).unwrap();
+        assert_eq!(json!(tenant), json!({ "adminRoles": ["boss"], "allowedClusters": [] }));
+
+        let answer =
+            json!({ "getSchemaResponses": [{ "version": 3, "type": "STRING", "data": null, "new": 1 }] });
+        let list: SchemaList = parse_without_nulls(answer).unwrap();
+        assert_eq!(list.get_schema_responses[0].version, 3);
+        let unset: SchemaList = parse_without_nulls(Value::Null).unwrap();
+        assert!(unset.get_schema_responses.is_empty());
     }
 }

@@ -7,6 +7,7 @@ use crate::output::items;
 use crate::resource::Resource;
 use crate::units::text;
 use anyhow::Result;
+use geminga_api::tenants::TenantInfo;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -26,16 +27,20 @@ fn entries(map: &Value) -> impl Iterator<Item = (&String, &Value)> {
 /// An existing tenant keeps its clusters and administrators, and gains the source's administrators.
 pub(super) async fn copy_tenant(job: &mut Job<'_>, name: &TenantName) -> Result<()> {
     let resource = Resource::tenant(name);
-    let wanted: Value = job.source.get(&resource).await?;
-    let existing = job.existing(&resource).await?;
-    let (method, clusters) = match &existing {
-        Value::Null => (Method::PUT, job.target.get(&Resource::cluster("clusters")).await?),
-        existing => (Method::POST, existing["allowedClusters"].clone()),
+    let answer: Value = job.source.get(&resource).await?;
+    let wanted: TenantInfo = job.parse_source(&resource, answer)?;
+    let existing = job.existing_as::<TenantInfo>(&resource).await?;
+    let is_same = existing.as_ref().is_some_and(|it| wanted.admin_roles.is_subset(&it.admin_roles));
+    let method = if existing.is_some() { Method::POST } else { Method::PUT };
+    let mut record = match existing {
+        Some(record) => record,
+        None => {
+            let allowed_clusters = job.target.get(&Resource::cluster("clusters")).await?;
+            TenantInfo { allowed_clusters, ..TenantInfo::default() }
+        }
     };
-    let roles = &set(&wanted["adminRoles"]) | &set(&existing["adminRoles"]);
-    let is_same = !existing.is_null() && roles == set(&existing["adminRoles"]);
-    let record = json!({ "adminRoles": roles, "allowedClusters": clusters });
-    job.write("tenant", text(&record["adminRoles"]), is_same, method, &resource, &record).await.map(drop)
+    record.admin_roles.extend(wanted.admin_roles);
+    job.write("tenant", text(&record.admin_roles), is_same, method, &resource, &json!(record)).await.map(drop)
 }
 
 /// Policies follow the topics, which a limit could refuse. Grants come last, so that no client gets access

@@ -3,35 +3,41 @@
 use super::job::{Job, Outcome};
 use super::policies::of_source;
 use crate::client::Client;
-use crate::output::items;
 use crate::refusal::unless;
 use crate::resource::Resource;
-use crate::units::text;
 use anyhow::Result;
+use geminga_api::schemas::{SchemaList, SchemaUpload, VersionNumber};
 use geminga_common::names::TopicName;
 use reqwest::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 pub(super) async fn copy(job: &mut Job<'_>, topic: &TopicName) -> Result<()> {
     let resource = Resource::schemas(topic);
     let all = resource.at("schemas");
-    let mut versions = items(&of_source(job, &all).await?["getSchemaResponses"]).to_vec();
-    versions.sort_by_key(|version| version["version"].as_u64());
-    let existing = job.existing(&all).await?;
-    let existing = items(&existing["getSchemaResponses"]);
+    let answer = of_source(job, &all).await?;
+    let mut versions = job.parse_source::<SchemaList>(&all, answer)?.get_schema_responses;
+    versions.sort_by_key(|version| version.version);
+    let existing = job.existing_as::<SchemaList>(&all).await?.unwrap_or_default().get_schema_responses;
     // A version is appended only if every version of the target is an earlier one of the source.
-    let mut unmatched: BTreeSet<_> = existing.iter().filter_map(|it| it["version"].as_u64()).collect();
+    let mut unmatched: BTreeSet<u64> = existing.iter().map(|it| it.version).collect();
     for version in versions {
-        let item = format!("schema version {}", version["version"]);
-        let kind = text(&version["type"]);
-        let schema = json!({ "type": kind, "schema": version["data"], "properties": version["properties"] });
-        let found: Value = match existing {
-            [] => Value::Null,
-            // This POST only looks the schema up.
-            _ => job.target.exchange(Method::POST, &resource.at("version"), &schema).await?,
+        let item = format!("schema version {}", version.version);
+        let kind = version.kind.unwrap_or_default();
+        let schema = SchemaUpload {
+            kind: kind.clone(),
+            schema: Some(version.data),
+            properties: Some(version.properties),
         };
-        if let Some(number) = found["version"].as_u64() {
+        let on_target = if existing.is_empty() {
+            None
+        } else {
+            // This POST only looks the schema up. It answers -1 if the target lacks it.
+            let found: VersionNumber =
+                job.target.exchange(Method::POST, &resource.at("version"), &schema).await?;
+            u64::try_from(found.version).ok()
+        };
+        if let Some(number) = on_target {
             unmatched.remove(&number);
             job.record(Outcome::Same, &item, kind);
         } else if let Some(other) = unmatched.first() {
@@ -50,7 +56,7 @@ pub(super) async fn copy(job: &mut Job<'_>, topic: &TopicName) -> Result<()> {
 
 /// The source may have accepted a version under another strategy. If the target refuses it, the topic's
 /// compatibility check is turned off for that one upload.
-async fn upload(target: &Client, topic: &TopicName, schema: &Value) -> Result<()> {
+async fn upload(target: &Client, topic: &TopicName, schema: &SchemaUpload) -> Result<()> {
     let latest = Resource::schemas(topic).at("schema");
     if unless(StatusCode::CONFLICT, target.write(Method::POST, &latest, schema).await)?.is_some() {
         return Ok(());

@@ -74,9 +74,9 @@ async fn create(job: &mut Job<'_>, topic: &TopicName) -> Result<bool> {
     let resource = Resource::topic(topic);
     let counted = resource.at("partitions");
     let wanted = u64::from(job.source.get::<PartitionedTopicMetadata>(&counted).await?.partitions);
+    let metadata = job.existing_as::<PartitionedTopicMetadata>(&counted).await?;
     // Every name counts as a non-persistent topic without partitions.
-    let existing =
-        job.existing(&counted).await?["partitions"].as_u64().filter(|it| *it > 0 || topic.is_persistent());
+    let existing = metadata.map(|it| u64::from(it.partitions)).filter(|it| *it > 0 || topic.is_persistent());
     let detail = plural(wanted, "partition");
     let count = json!(wanted);
     match existing {
