@@ -239,15 +239,16 @@ impl Node {
     }
 
     async fn start_in(
-        mut config: Config,
+        config: Config,
         parts: NodeDeps,
         service_tasks: TaskGroup,
         storage_tasks: TaskGroup,
     ) -> Result<Self, NodeError> {
         let membership = Membership::check(&config.store, &parts, &storage_tasks).await?;
         let keys = Keys::new(&config.store.cluster);
-        config.store.apply_level(check_level(&*parts.metadata, &keys, membership.is_new()).await?);
-        let bookie = open(&config.store, &parts, &storage_tasks).await?;
+        let mut store = config.store.clone();
+        store.apply_level(check_level(&*parts.metadata, &keys, membership.is_new()).await?);
+        let bookie = open(&store, &parts, &storage_tasks).await?;
         let listen = |error| NodeError::Listen { address: config.listen, error };
         let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;

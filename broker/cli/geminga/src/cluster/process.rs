@@ -160,6 +160,11 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             command.args(["bookie", "--id", &process.name, "--cluster", CLUSTER, "--metadata", &metadata]);
             command.args(["--port", &port, http_flag, &process.second_port.to_string()]);
             command.arg("--data-dir").arg(data);
+            // The default would size each bookie for the whole machine.
+            let settings = super::shared_settings::shared(cluster)?;
+            if super::shared_settings::configured(&settings, "bookie.store.shards").is_none() {
+                command.args(["--shards", "1"]);
+            }
             configured(&mut command);
             command
         }
