@@ -16,6 +16,9 @@ const NEUTRAL: &[&str] = &[
     "broker/storage/",
 ];
 const SOCKET_MODULES: &[&str] = &["std::net", "tokio::net"];
+/// Crates of pure decisions, which neither wait nor read a clock.
+const PURE: &[&str] = &["broker/dispatch/src/", "broker/queue/src/", "broker/rules/src/"];
+const IMPURE_WORDS: &[&str] = &["async fn", "tokio::time", "dyn Clock", "TaskGroup", "MetadataStore"];
 /// A type whose methods need more files than this should be several types.
 const IMPL_FILES_MAX: usize = 2;
 
@@ -25,6 +28,16 @@ pub(crate) fn sockets(sources: &[(String, String)]) -> Vec<String> {
     for (name, text) in sources.iter().filter(|(name, _)| NEUTRAL.iter().any(|dir| name.starts_with(dir))) {
         let used = SOCKET_MODULES.iter().filter(|module| text.contains(**module));
         found.extend(used.map(|module| format!("{name} uses {module}")));
+    }
+    found
+}
+
+/// Waits, clocks and I/O in the pure crates.
+pub(crate) fn impurities(sources: &[(String, String)]) -> Vec<String> {
+    let mut found = Vec::new();
+    for (name, text) in sources.iter().filter(|(name, _)| PURE.iter().any(|dir| name.starts_with(dir))) {
+        let used = IMPURE_WORDS.iter().filter(|word| text.contains(**word));
+        found.extend(used.map(|word| format!("{name} is pure, but has `{word}`")));
     }
     found
 }
@@ -69,6 +82,7 @@ fn violations_are_found() {
         file("broker/protocols/pulsar/src/a.rs", "use tokio::net::TcpStream;"),
     ];
     assert_eq!(sockets(&sources), ["broker/topic/src/b.rs uses tokio::net"]);
+    assert_eq!(impurities(&[file("broker/rules/src/a.rs", "async fn a() {}")]).len(), 1);
     assert_eq!(scattered_types(&sources).len(), 0);
     sources.push(file("broker/topic/src/d.rs", "impl Big<u8> {"));
     assert_eq!(scattered_types(&sources).len(), 1);

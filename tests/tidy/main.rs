@@ -83,6 +83,7 @@ fn modules_form_no_cycle() -> Result<()> {
 fn the_core_uses_no_sockets_and_no_type_is_scattered() -> Result<()> {
     let sources = sources()?;
     none("sockets in a protocol-neutral crate", &layers::sockets(&sources))?;
+    none("waits or I/O in a pure crate", &layers::impurities(&sources))?;
     none("types with methods in too many files", &layers::scattered_types(&sources))
 }
 

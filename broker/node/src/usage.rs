@@ -7,10 +7,10 @@
 use geminga_api::quotas::{Activity, StorageActivity, TenantUsage};
 use geminga_broker_catalog::{Changes, Namespaces, RecordCache, Scope, decode, encode};
 use geminga_broker_cluster::ownership::orphans;
-use geminga_broker_rules::quota::storage::Size;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_topic::TopicHandle;
 use geminga_broker_topic::loading::Topics;
+use geminga_broker_topic::quota::storage::Size;
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::metadata::{MetaError, Op, Record, TXN_OPS_MAX, Txn};
 use geminga_common::names::{Bundle, TenantName, TopicName};

@@ -1,9 +1,9 @@
-//! The decisions that topics and sessions apply. This crate starts no task and reads no ledger.
+//! The decisions that topics and sessions apply. This crate does no I/O, starts no task and never waits.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `config`, `policies` | the broker's settings; the policies in effect on a topic |
-//! | `quota` | limits that topics share |
+//! | `quota` | token buckets, and the terms of quotas |
 //! | `retention`, `compaction` | the planner of TTLs and backlog quotas; the messages that a compaction keeps |
 //! | `transaction`, `replication` | the state machines of transactions and of replicated subscriptions |
 //! | `filter` | the language of filters and selectors |

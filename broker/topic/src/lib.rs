@@ -14,7 +14,7 @@
 //! | `subscriptions` | consumers, delivery, acknowledgements, seeks, filters, work queues |
 //! | `indexed`, `delay_index` | reads by message index and idempotent batches; the index of delayed entries |
 //! | `state`, `log`, `conversion` | what the parts share; the log; entries for readers of another protocol |
-//! | `context`, `table`, `unloaded_stats` | what the topics of a broker share |
+//! | `context`, `table`, `quota`, `unloaded_stats` | what the topics of a broker share |
 //! | `sink`, `request`, `snapshot`, `consumer_config` | the types that callers implement, pass in and get back |
 
 mod access_mode;
@@ -46,6 +46,7 @@ mod offset_readers;
 mod part;
 pub mod properties;
 mod publisher;
+pub mod quota;
 mod quota_rollover;
 pub(crate) mod replication_feed;
 pub mod replicator;

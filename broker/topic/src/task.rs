@@ -31,6 +31,7 @@ use super::transactions::{StoredState, Transactions};
 use crate::expiry_rule::Rule;
 use crate::message::resume;
 use crate::part::{Effect, Turn};
+use crate::quota::TopicSize;
 use crate::replicator::{Replicator, Transport};
 use crate::request::AdminRequest;
 use crate::state::adapt_policies;
@@ -39,7 +40,6 @@ use crate::topic_metadata::delete_after_topic;
 use crate::unloaded_stats::{LEAD, Settled};
 use geminga_bookie_client::ledgers::AppendError;
 use geminga_broker_cluster::placement::TopicLoad;
-use geminga_broker_rules::quota::TopicSize;
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::cursor::{self, AttachmentKey, Attachments, CursorLog};
 use geminga_broker_storage::managed_ledger as ml;
@@ -155,7 +155,7 @@ impl TopicTask {
     ) -> Box<Self> {
         let LoadedTopic { name, size, load, cursors, subscriptions, attachments, replication } = loaded;
         // Subscribe to policy changes before reading the policies, so that no change is missed.
-        let policy_changes = context.policies.changes();
+        let policy_changes = context.namespaces.changes();
         let mut topic = TopicState::new(
             context,
             Arc::new(name),

@@ -5,10 +5,9 @@
 //! Subscriptions that share a limit therefore take turns in the order in which they were charged, and none
 //! of them polls.
 
+use crate::quota::SharedQuotas;
 use crate::snapshot::ThrottleEvents;
-use geminga_broker_rules::quota::{
-    Amount, Direction, Rate, RateLimiter, RateScope, SharedQuotas, Unit, Wait,
-};
+use geminga_broker_rules::quota::{Amount, Direction, Rate, RateLimiter, RateScope, Unit, Wait};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::clock::Mono;
 

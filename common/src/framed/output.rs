@@ -48,11 +48,16 @@ impl Output {
 
     /// Queues a body, and copies it only if it is small.
     pub fn push(&mut self, body: &Bytes) {
-        if body.len() < SLICE_MIN {
-            crate::copies::note(body.len());
-            self.tail.extend_from_slice(body);
+        self.push_part(body, body);
+    }
+
+    /// Like [`Self::push`], for a `part` that lies within `whole`.
+    pub fn push_part(&mut self, whole: &Bytes, part: &[u8]) {
+        if part.len() < SLICE_MIN {
+            crate::copies::note(part.len());
+            self.tail.extend_from_slice(part);
         } else {
-            self.push_slice(body.clone());
+            self.push_slice(whole.slice_ref(part));
         }
     }
 
@@ -71,6 +76,23 @@ impl Output {
         other.freeze_tail();
         self.bytes_in_slices += std::mem::take(&mut other.bytes_in_slices);
         self.slices.append(&mut other.slices);
+    }
+
+    /// Removes all bytes, for example to compress them.
+    pub fn take(&mut self) -> Bytes {
+        if self.slices.is_empty() {
+            return self.tail.split().freeze();
+        }
+        self.freeze_tail();
+        self.bytes_in_slices = 0;
+        Vec::from(std::mem::take(&mut self.slices)).concat().into()
+    }
+
+    /// Frees the buffers if everything is written and flushed.
+    pub fn shrink(&mut self) {
+        if self.is_flushed() {
+            *self = Self::default();
+        }
     }
 
     fn freeze_tail(&mut self) {
@@ -159,6 +181,9 @@ mod tests {
                         output.append(&mut other);
                         assert!(other.is_empty());
                     }
+                }
+                if rng.below(20) == 0 {
+                    socket.extend_from_slice(&output.take());
                 }
                 let limit = 1 + rng.below(2500) as usize;
                 let written = output.poll_write(task, &mut socket, limit);

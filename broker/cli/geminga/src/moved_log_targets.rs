@@ -17,7 +17,7 @@ const MOVED: &[(&str, &str)] = &[
     ("geminga_broker_core::bundles", "geminga_broker_topic::loading::bundles"),
     ("geminga_broker_core::cursor_logs", "geminga_broker_topic::loading::cursor_logs"),
     ("geminga_broker_core::topics", "geminga_broker_topic::loading::topics"),
-    ("geminga_broker_core::quota", "geminga_broker_rules::quota"),
+    ("geminga_broker_core::quota", "geminga_broker_topic::quota"),
     ("geminga_broker_core::topic", "geminga_broker_topic"),
     ("geminga_broker_core", "geminga_broker_gateway"),
     ("geminga_broker_lease", "geminga_broker_gateway"),

@@ -42,7 +42,7 @@ use geminga_broker_cluster::TlsUrls;
 use geminga_broker_cluster::ownership::{BundleOwner, Member};
 use geminga_broker_rules::{Client, TopicError};
 use geminga_broker_schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
-use geminga_broker_topic::{Attach, ConsumerSpec, InTransaction, ProducerSpec, SeekTarget, TopicHandle};
+use geminga_broker_topic::{Attach, ConsumerSpec, InTransaction, ProducerSpec, TopicHandle};
 use geminga_common::error::Code;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
@@ -473,19 +473,6 @@ impl Session {
             }
             let key = self.attach(&*spec.client, || topic.subscribe(spec.clone())).await?;
             Ok(Consumer::new(topic, spec.subscription, key.ok_or(TopicError::EXCLUSIVE_CONSUMER)?))
-        })
-    }
-
-    /// Reads an existing topic from `start` on, through a subscription that ends with its consumer.
-    pub fn reader<'a>(
-        &'a self,
-        name: &'a TopicName,
-        spec: ConsumerSpec,
-        start: SeekTarget,
-    ) -> BoxFuture<'a, Result<Consumer, TopicError>> {
-        Box::pin(async move {
-            let spec = ConsumerSpec { durable: false, start: Some(start), ..spec };
-            self.subscribe(name, spec, &SubscribeOptions::default()).await
         })
     }
 

@@ -7,9 +7,10 @@
 use geminga_broker_catalog::clusters::source_cluster;
 use geminga_broker_dispatch::ConsumerKey;
 use geminga_broker_rules::Reply;
-use geminga_broker_rules::quota::{Amount, BudgetShares, PublishRates};
+use geminga_broker_rules::quota::Amount;
 use geminga_broker_rules::replication::Marker;
 use geminga_broker_schema::SchemaVersion;
+use geminga_broker_topic::quota::{BudgetShares, PublishRates};
 use geminga_broker_topic::snapshot::ConsumerStats;
 use geminga_broker_topic::{
     Ack, Activation, Admitted, ConsumerRequest, InTransaction, LastMessage, NewEntry, ProducerKey, Rejection,

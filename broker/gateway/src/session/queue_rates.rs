@@ -1,7 +1,8 @@
 //! Rate limits and usage for traffic that does not pass a topic's publisher or dispatcher.
 
 use crate::core::Core;
-use geminga_broker_rules::quota::{Amount, Direction, Rate, RateLimiter, SharedQuotas};
+use geminga_broker_rules::quota::{Amount, Direction, Rate, RateLimiter};
+use geminga_broker_topic::quota::SharedQuotas;
 use geminga_common::clock::Mono;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 
 use futures::future::BoxFuture;
 use geminga_broker_cluster::ownership::Grant;
-use geminga_broker_rules::quota::TopicSize;
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::cursor::{CursorLog, WriteError};
 use geminga_broker_topic::loading::Topics;
+use geminga_broker_topic::quota::TopicSize;
 use geminga_broker_topic::table::{RowChange, Rows, ShardId, Slots};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;

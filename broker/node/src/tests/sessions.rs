@@ -69,8 +69,13 @@ async fn a_reader_resumes_where_it_sought_unless_it_stays_away() {
     let positions = server.publish(&name, payloads(6)).await;
     let handle = server.admin.topic(&name).await.unwrap();
     let read = async |id| {
-        let spec = ConsumerSpec { id, ..client.consumer_spec("reader") };
-        server.session.reader(&name, spec, SeekTarget::Earliest).await.unwrap()
+        let spec = ConsumerSpec {
+            id,
+            durable: false,
+            start: Some(SeekTarget::Earliest),
+            ..client.consumer_spec("reader")
+        };
+        server.session.subscribe(&name, spec, &Default::default()).await.unwrap()
     };
     let seek = async |reader: Consumer, entry: usize| {
         let (reply, done) = Reply::channel();
@@ -174,7 +179,6 @@ async fn every_method_asks_the_authorizer_before_it_acts() {
         ("Produce", session.register_schema(&name, &schema).await.err()),
         ("Produce", session.producer(&name, client.producer_spec(), None).await.err()),
         ("Consume", session.subscribe(&name, client.consumer_spec("s"), &options).await.err()),
-        ("Consume", session.reader(&name, client.consumer_spec("s"), SeekTarget::Earliest).await.err()),
         ("SuperUser", session.admin(Permission::SuperUser, &Resource::Cluster).err()),
     ];
     for (permission, refusal) in refusals {

@@ -1,7 +1,7 @@
 //! Converts the messages that pass between the exchange `amq.topic` and MQTT, as RabbitMQ does.
 
 use crate::entry::Message;
-use crate::queue::{QueueError, Receipt};
+use crate::queue::{PendingConfirm, QueueError};
 use crate::topology::BRIDGE;
 use crate::wire::{Properties, Property, Value};
 use bytes::Bytes;
@@ -23,7 +23,7 @@ pub(crate) async fn to_mqtt(
     namespace: &NamespaceName,
     arrival: Arrival,
     payload: &Bytes,
-) -> Receipt {
+) -> PendingConfirm {
     let message = Message::decode(payload).unwrap_or_default();
     let properties = message.parsed_properties();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
@@ -42,7 +42,7 @@ pub(crate) async fn to_mqtt(
         arrival,
     };
     let stored = core.bridge().publish(Kind::Mqtt, namespace, bridged).await;
-    Receipt::of(async {
+    PendingConfirm::of(async {
         stored.await.map_err(|error| match error {
             TopicError::NotReady => QueueError::Unavailable,
             error => QueueError::Refused(error.to_string()),

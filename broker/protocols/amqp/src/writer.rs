@@ -7,6 +7,7 @@ use futures::FutureExt as _;
 use geminga_broker_gateway::slow_store::StorageTimer;
 use geminga_common::byte_meter::Metered;
 use geminga_common::tls::WriteHalf;
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
@@ -37,7 +38,6 @@ pub(crate) struct Writer {
     timer: StorageTimer,
     ticks: Interval,
     sends_heartbeats: bool,
-    needs_flush: bool,
 }
 
 impl Writer {
@@ -49,7 +49,6 @@ impl Writer {
             timer,
             ticks: ticks(IDLE_INTERVAL),
             sends_heartbeats: false,
-            needs_flush: false,
         }
     }
 
@@ -60,28 +59,29 @@ impl Writer {
 
     /// Writes some bytes, or waits until a heartbeat may be due. Cancel-safe.
     pub(crate) async fn step(&mut self) -> Result<(), Exception> {
-        if !self.out.bytes.is_empty() {
-            let Ok(1..) = self.socket.write_buf(&mut self.out.bytes).await else {
-                return Err(disconnected());
-            };
-            self.needs_flush = true;
-        }
-        if self.needs_flush {
-            self.socket.flush().await.map_err(|_| disconnected())?;
-            self.needs_flush = false;
+        if !self.out.bytes.is_flushed() {
+            if self.write_once().await? > 0 && self.out.bytes.is_empty() {
+                // This flushes.
+                self.write_once().await?;
+            }
             return Ok(());
         }
         self.ticks.tick().await;
         // Frees the capacity that a burst has left.
-        self.out.bytes = bytes::BytesMut::new();
+        self.out.bytes.shrink();
         if self.sends_heartbeats {
             self.out.heartbeat();
         }
         Ok(())
     }
 
+    async fn write_once(&mut self) -> Result<usize, Exception> {
+        let write = poll_fn(|task| self.out.bytes.poll_write(task, &mut self.socket, usize::MAX));
+        write.await.map_err(|_| disconnected())
+    }
+
     pub(crate) async fn flush(&mut self) -> Result<(), Exception> {
-        while self.needs_flush || !self.out.bytes.is_empty() {
+        while !self.out.bytes.is_flushed() {
             self.step().await?;
         }
         Ok(())

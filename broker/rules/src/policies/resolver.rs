@@ -20,7 +20,6 @@ use geminga_offload::config::CompoundPolicy;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// The shortest time after which an inactive topic is deleted, so that the client that loads it can attach.
 const INACTIVE_TIME_MIN: Duration = Duration::from_secs(1);
@@ -50,11 +49,6 @@ impl PolicyResolver {
             offload_lag_ms: tier.map_or(0, |tier| tier.config.deletion_lag_s * 1000),
             offload_together: tier.map_or(CompoundPolicy::default(), |tier| tier.config.compound_policy()),
         }
-    }
-
-    /// Returns a receiver that is notified whenever a policy of any namespace or topic changes.
-    pub fn changes(&self) -> watch::Receiver<u64> {
-        self.namespaces.changes()
     }
 
     /// The policies in effect on a topic, from the metadata cache.

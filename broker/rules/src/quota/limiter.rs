@@ -9,10 +9,8 @@
 //! waits match the broker's income.
 
 use geminga_common::clock::Mono;
-use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::Serialize;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The traffic that a caller may send in one turn, as time at the full rate.
@@ -75,7 +73,7 @@ impl Rate {
     }
 
     /// Converts Pulsar's numbers, where 0 or less means unlimited.
-    pub(crate) fn from_signed(messages: i32, bytes: i64) -> Option<Self> {
+    pub fn from_signed(messages: i32, bytes: i64) -> Option<Self> {
         Self::per_second(u64::try_from(messages).unwrap_or(0), u64::try_from(bytes).unwrap_or(0))
     }
 
@@ -211,7 +209,7 @@ impl RateLimiter {
     }
 
     /// Sets the number of brokers that enforce the rate together.
-    pub(crate) fn share_between(&mut self, brokers: usize, now: Mono) {
+    pub fn share_between(&mut self, brokers: usize, now: Mono) {
         let share = 1.0 / brokers as f64;
         if share != self.share {
             self.refill(now);
@@ -223,7 +221,7 @@ impl RateLimiter {
     }
 
     /// The tokens to borrow, so that twice the use since the last call is covered. Call this at a steady pace.
-    pub(crate) fn shortfall(&mut self, now: Mono) -> Tokens {
+    pub fn shortfall(&mut self, now: Mono) -> Tokens {
         self.refill(now);
         self.buckets.each_mut().map(|bucket| {
             let Some(bucket) = bucket else { return 0.0 };
@@ -268,7 +266,7 @@ impl RateLimiter {
     ///
     /// A batch is large if it exceeds a bucket or is the rest of a request that has passed. While its debt is paid, small
     /// batches pass at half the rate, so that it does not stall all other senders. They add to the debt.
-    pub(crate) fn enqueue(&mut self, amount: Amount, has_passed: bool, now: Mono) -> (Duration, bool) {
+    pub fn enqueue(&mut self, amount: Amount, has_passed: bool, now: Mono) -> (Duration, bool) {
         let debt = |this: &mut Self| this.wait_for(0, now).map_or(Duration::ZERO, |wait| wait.time);
         let wait = if has_passed { Duration::ZERO } else { debt(self) };
         self.charge(amount, now);
@@ -286,11 +284,12 @@ impl RateLimiter {
     }
 
     /// Returns the tokens of work that was not done.
-    pub(crate) fn refund(&mut self, amount: Amount) {
+    pub fn refund(&mut self, amount: Amount) {
         self.receive([amount.messages as f64, amount.bytes as f64], self.refilled);
     }
 
-    pub(crate) fn rate(&self) -> Rate {
+    /// The rate that is enforced.
+    pub fn rate(&self) -> Rate {
         self.rate
     }
 
@@ -309,37 +308,6 @@ impl RateLimiter {
         let [messages, bytes] =
             self.buckets.each_ref().map(|b| b.as_ref().map_or(u64::MAX, Bucket::allowance));
         Amount { messages, bytes }
-    }
-}
-
-/// A limiter that several topics share. Without a rate, using it costs one atomic load.
-#[derive(Default)]
-pub(crate) struct SharedLimiter {
-    is_set: AtomicBool,
-    limiter: Mutex<Option<Box<RateLimiter>>>,
-}
-
-impl SharedLimiter {
-    pub(crate) fn configure(&self, rate: Option<Rate>, brokers: usize, now: Mono) {
-        let mut limiter = self.limiter.lock();
-        RateLimiter::configure(&mut limiter, rate, now);
-        if let Some(limiter) = limiter.as_mut() {
-            limiter.share_between(brokers, now);
-        }
-        self.is_set.store(limiter.is_some(), Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_set(&self) -> bool {
-        self.is_set.load(Ordering::Relaxed)
-    }
-
-    /// Calls `visit` with the limiter, if a rate is set.
-    pub(crate) fn visit(&self, visit: impl FnOnce(&mut RateLimiter)) {
-        if self.is_set()
-            && let Some(limiter) = self.limiter.lock().as_mut()
-        {
-            visit(limiter);
-        }
     }
 }
 

@@ -35,3 +35,13 @@ impl RateScope {
         }
     }
 }
+
+/// How a message reaches a topic. The storage quota refuses a message only when it first arrives.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Arrival {
+    /// From a client.
+    #[default]
+    New,
+    /// From another place in the tenant: it is a dead letter, is due, or has been committed.
+    Moved,
+}

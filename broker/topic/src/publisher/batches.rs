@@ -3,12 +3,13 @@
 use super::Publisher;
 use super::pending_sends::{Answer, DelayedSend, PendingBatch, PendingSends, Run};
 use crate::batch_types::{BatchRefusal, CopiedAt, NewBatch};
+use crate::quota::PublishPermit;
 use crate::request::ProducerKey;
 use crate::sink::SequenceIds;
 use crate::state::TopicState;
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::format::NATIVE;
-use geminga_broker_rules::quota::{Amount, PublishPermit};
+use geminga_broker_rules::quota::Amount;
 use geminga_broker_rules::transaction::ProducerTransaction;
 use geminga_broker_storage::managed_ledger as ml;
 use geminga_common::ids::{Position, TransactionId};

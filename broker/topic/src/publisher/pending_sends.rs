@@ -7,12 +7,12 @@
 use super::sequences::Progress;
 use crate::batch_types::{Appended, BatchRefusal};
 use crate::indexed::bounds;
+use crate::quota::PublishPermit;
 use crate::request::ProducerKey;
 use crate::sink::{ProducerSink, Rejection, SequenceIds};
 use crate::state::TopicState;
 use geminga_broker_rules::Reply;
 use geminga_broker_rules::format::BatchSequence;
-use geminga_broker_rules::quota::PublishPermit;
 use geminga_common::clock::Mono;
 use geminga_common::ids::{Position, TransactionId};
 use std::collections::VecDeque;

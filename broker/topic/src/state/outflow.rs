@@ -1,9 +1,10 @@
 //! Counts and limits everything that a topic delivers, with or without a subscription.
 
+use crate::quota::SharedQuotas;
 use crate::throttle::{OuterLimits, Throttle};
 use geminga_broker_rules::meter::Meter;
 use geminga_broker_rules::policies::TopicPolicies;
-use geminga_broker_rules::quota::{Amount, Direction, RateLimiter, SharedQuotas};
+use geminga_broker_rules::quota::{Amount, Direction, RateLimiter};
 use geminga_common::clock::Mono;
 
 #[derive(Default)]

@@ -4,7 +4,7 @@
 use super::converter::{self, Converter};
 use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
-use super::work::Turn;
+use super::work::QueueTurn;
 use super::{acks, backpressure, compacted_reader, delay_reader, filtering, jms_drops, transactional};
 use crate::context::Now;
 use crate::delay_index;
@@ -163,10 +163,10 @@ impl Delivery {
             let resume = &subs.resume;
             if !sub.consumers.is_empty() {
                 // A work queue grants its permits before the dispatcher runs, and delivers afterwards.
-                Turn { sub, topic, durable, cursors, resume }.run(false);
+                QueueTurn { sub, topic, durable, cursors, resume }.run(false);
                 Dispatch { shared: self, sub, topic, durable, resume }.run(&mut now_ms);
             }
-            self.has_more |= Turn { sub, topic, durable, cursors, resume }.run(true);
+            self.has_more |= QueueTurn { sub, topic, durable, cursors, resume }.run(true);
         });
     }
 

@@ -2,7 +2,7 @@
 
 use crate::error::{Exception, ReplyCode};
 use crate::metrics::Metrics;
-use crate::queue::{QueueError, Receipt};
+use crate::queue::{PendingConfirm, QueueError};
 use crate::wire::Output;
 use amq_protocol::protocol::basic::{AMQPMethod, Ack, Nack};
 use futures::FutureExt as _;
@@ -15,7 +15,7 @@ const PENDING_MAX: usize = 32 << 10;
 #[derive(Default)]
 pub(super) struct Confirms {
     /// The receipts of each message, then `None`.
-    pending: VecDeque<Option<Receipt>>,
+    pending: VecDeque<Option<PendingConfirm>>,
     /// Whether a copy of the first pending message was refused.
     is_refused: bool,
     /// Why a message was refused for which the client gets no `basic.nack`.
@@ -27,7 +27,7 @@ pub(super) struct Confirms {
 }
 
 impl Confirms {
-    pub(super) fn add_copy(&mut self, receipt: Receipt) {
+    pub(super) fn add_copy(&mut self, receipt: PendingConfirm) {
         self.pending.push_back(Some(receipt));
     }
 

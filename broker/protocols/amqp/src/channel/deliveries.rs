@@ -252,7 +252,8 @@ impl Deliveries {
             message.properties_with(name, Value { tag: b'l', bytes: &number.to_be_bytes() })
         });
         cx.writer.out.envelope(self.channel, envelope, message.exchange, message.routing_key);
-        cx.writer.out.content(self.channel, counted.as_deref().unwrap_or(message.properties), message.body);
+        let properties = counted.as_deref().unwrap_or(message.properties);
+        cx.writer.out.content(self.channel, properties, message.body, &delivery.payload);
         cx.metrics.sent.inc();
     }
 

@@ -56,7 +56,7 @@ impl Publisher {
                     message.exchange,
                     message.routing_key,
                 );
-                out.content(self.channel, message.properties, message.body);
+                out.content(self.channel, message.properties, message.body, &published.payload);
             }
         }
         let without_bcc = published.has_headers.then(message).and_then(|message| hide_bcc(&message));

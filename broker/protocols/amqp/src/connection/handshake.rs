@@ -93,7 +93,7 @@ pub(super) async fn negotiate(
         reader.fill().await?;
     }
     if reader.input.bytes.split_to(PROTOCOL_HEADER.len()) != PROTOCOL_HEADER[..] {
-        writer.out.bytes.extend_from_slice(PROTOCOL_HEADER);
+        writer.out.bytes.tail().extend_from_slice(PROTOCOL_HEADER);
         return Ok(None);
     }
     writer.out.connection(AMQPMethod::Start(start(core, certificate.is_some())));

@@ -8,7 +8,7 @@ use super::{Management, Result, call};
 use crate::entry::Message;
 use crate::error::Exception;
 use crate::format::{is_death_header, last_death};
-use crate::queue::{Delivery, Outcome, QueueError, Receipt, Token};
+use crate::queue::{Delivery, Outcome, PendingConfirm, QueueError, Token};
 use crate::topology::QueueEntry;
 use bytes::Bytes;
 use geminga_api::inventory::{Preview, QueueRedrive, QueuedMessage};
@@ -59,7 +59,7 @@ struct Progress {
     result: QueueRedrive,
     /// The messages that stay. They are held so that they are not taken again.
     kept: Vec<Token>,
-    unconfirmed: Vec<(Token, Receipt, Arc<QueueEntry>)>,
+    unconfirmed: Vec<(Token, PendingConfirm, Arc<QueueEntry>)>,
 }
 
 impl Progress {

@@ -1,14 +1,12 @@
 //! The messages between a handle and its queue. Add fields and variants only at the end.
 
 use super::types::{ConsumerOptions, DeleteIf, Outcome, QueueError, QueueSpec, Stats};
-use bytes::Bytes;
-use geminga_broker_rpc::{Kind, Opening, WithBody};
+use geminga_broker_rpc::{Kind, Opening, Sender, WithBody};
 use geminga_broker_rules::quota::Arrival;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
-/// Sends a notice with its payload, which is empty for most kinds. It never waits.
-pub(crate) type Notices = Arc<dyn Fn(Notice, Bytes) + Send + Sync>;
+/// The queue's end of a link. Sending never waits, and within one broker calls the handle's `State::receive` directly.
+pub(crate) type Notices = Sender<WithBody<Notice>>;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Call {

@@ -8,7 +8,7 @@ mod protocol;
 mod tests;
 mod types;
 
-pub use client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt, Token};
+pub use client::{Consumer, Delivery, Event, Inbox, PendingConfirm, QueueHandle, Queues, Token};
 pub use geminga_broker_queue::{Attributes, DeathReason};
 pub(crate) use owner::counts_of_closed;
 pub use owner::declared_ttl;

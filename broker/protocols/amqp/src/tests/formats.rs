@@ -115,10 +115,10 @@ fn deep_nesting_is_invalid() {
 fn corrupted_input_causes_no_panic() {
     let mut out = Output::new(FRAME_MIN);
     let mut rng = Rng::seeded(1);
-    out.content(1, &properties(), b"body");
+    out.content(1, &properties(), b"body", &bytes::Bytes::new());
     out.basic(1, AMQPMethod::Publish(Publish::default()));
     out.basic(1, AMQPMethod::Consume(Consume::default()));
-    for valid in [out.bytes.freeze(), Message { properties: &properties(), ..Message::default() }.encode()] {
+    for valid in [out.bytes.take(), Message { properties: &properties(), ..Message::default() }.encode()] {
         for _ in 0..3000 {
             let mut bytes = valid.to_vec();
             for _ in 0..rng.below(4) {

@@ -2,7 +2,7 @@
 //! The broker that owns the topology routes them when they are due, so that they keep their order.
 
 use crate::entry::Message;
-use crate::queue::{QueueError, Receipt};
+use crate::queue::{PendingConfirm, QueueError};
 use crate::topology::{DELAY, delay_ms};
 use crate::wire::Value;
 use bytes::Bytes;
@@ -66,10 +66,10 @@ impl Delays {
     }
 
     /// Waits for room, then queues a message for an exchange.
-    pub(super) async fn add(&self, arrival: Arrival, exchange: String, payload: Bytes) -> Receipt {
+    pub(super) async fn add(&self, arrival: Arrival, exchange: String, payload: Bytes) -> PendingConfirm {
         let due = |it: Message<'_>| Some(it.arrival_ms + delay_ms(it.parsed_properties().headers())?);
         let deliver_at_ms = Message::decode(&payload).and_then(due);
-        let (reply, receipt) = Receipt::channel();
+        let (reply, receipt) = PendingConfirm::channel();
         let room = self.window.reserve(payload.len() + OVERHEAD).await;
         self.waiting.put((
             arrival,

@@ -4,7 +4,7 @@ use super::delays::when_due;
 use super::host::Vhost;
 use super::link::shard_of;
 use crate::entry::Message;
-use crate::queue::{QueueError, Receipt};
+use crate::queue::{PendingConfirm, QueueError};
 use geminga_broker_gateway::{Delivery, GatewayError, Session};
 use geminga_broker_rpc::Router as _;
 use geminga_broker_rules::quota::Arrival;
@@ -58,7 +58,7 @@ async fn route_all(vhost: &Vhost) -> Result<(), GatewayError> {
     Ok(())
 }
 
-async fn are_stored(vhost: &Vhost, copies: Vec<Receipt>) -> bool {
+async fn are_stored(vhost: &Vhost, copies: Vec<PendingConfirm>) -> bool {
     let mut refusal = None;
     for copy in copies {
         // Dropping at a length limit is the behaviour that the queue was declared with.
@@ -68,7 +68,7 @@ async fn are_stored(vhost: &Vhost, copies: Vec<Receipt>) -> bool {
     refusal.inspect(|error| vhost.warn(error, "a delayed message was refused; retrying")).is_none()
 }
 
-async fn send(vhost: &Vhost, Delivery { message: stored, .. }: Delivery) -> Option<Vec<Receipt>> {
+async fn send(vhost: &Vhost, Delivery { message: stored, .. }: Delivery) -> Option<Vec<PendingConfirm>> {
     let Some((payload, exchange)) = when_due(&stored.payload, vhost.core.clock().wall_ms()).zip(stored.key)
     else {
         vhost.warn(&"it is not an AMQP message with a delay", "dropping a delayed message");

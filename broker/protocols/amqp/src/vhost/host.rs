@@ -8,7 +8,7 @@ use crate::error::{Exception, ReplyCode, described};
 use crate::format::{Death, cycle_queues, last_death};
 use crate::metrics::Metrics;
 use crate::names::{SUBSCRIPTION, topic_of};
-use crate::queue::{DeadLetter, DeleteIf, QueueError, QueueHandle, QueueSpec, Queues, Receipt, Stats};
+use crate::queue::{DeadLetter, DeleteIf, PendingConfirm, QueueError, QueueHandle, QueueSpec, Queues, Stats};
 use crate::topology::{BRIDGE, Owner, Queue, QueueEntry, Request, Routed, Targets, route};
 use crate::wire::{Property, Value};
 use bytes::Bytes;
@@ -75,7 +75,7 @@ impl Vhost {
     }
 
     /// Queues a message for a delayed exchange, or for the bridge.
-    pub(crate) async fn pass(&self, arrival: Arrival, exchange: String, payload: Bytes) -> Receipt {
+    pub(crate) async fn pass(&self, arrival: Arrival, exchange: String, payload: Bytes) -> PendingConfirm {
         if exchange == BRIDGE {
             return Box::pin(bridge::to_mqtt(&self.core, &self.namespace, arrival, &payload)).await;
         }

@@ -3,7 +3,7 @@
 use super::registry::Vhosts;
 use crate::bridge::from_mqtt;
 use crate::entry::Message;
-use crate::queue::{QueueError, Receipt};
+use crate::queue::{PendingConfirm, QueueError};
 use crate::topology::{BRIDGE, Routed, Targets, route};
 use crate::wire::FRAME_MAX;
 use futures::future::{BoxFuture, join_all};
@@ -16,7 +16,7 @@ impl Vhosts {
         &self,
         namespace: &NamespaceName,
         bridged: Bridged,
-    ) -> Result<Vec<Receipt>, TopicError> {
+    ) -> Result<Vec<PendingConfirm>, TopicError> {
         let vhost = self.open(namespace);
         let (key, payload) = from_mqtt(&bridged, self.core.clock().wall_ms());
         let message = Message::decode(&payload).unwrap_or_default();

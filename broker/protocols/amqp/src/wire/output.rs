@@ -4,7 +4,8 @@ use super::fields::put_short;
 use super::frame::{BODY, CLASS_BASIC, END, HEADER, HEARTBEAT, METHOD, OVERHEAD};
 use crate::error::ReplyCode;
 use amq_protocol::protocol::{AMQPClass, basic, channel, connection, gen_class};
-use bytes::{BufMut as _, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
+use geminga_common::framed;
 
 const RETURN: u16 = 50;
 const DELIVER: u16 = 60;
@@ -18,25 +19,31 @@ pub(crate) enum Envelope<'a> {
     GetOk { tag: u64, redelivered: bool, remaining: u32 },
 }
 
+fn put_head(out: &mut BytesMut, kind: u8, channel: u16, size: usize) {
+    let [high, low] = channel.to_be_bytes();
+    out.put_slice(&[kind, high, low]);
+    out.put_u32(size as u32);
+}
+
 /// Frames that wait to be written.
 pub(crate) struct Output {
-    pub(crate) bytes: BytesMut,
+    pub(crate) bytes: framed::Output,
     pub(crate) frame_max: usize,
 }
 
 impl Output {
     pub(crate) fn new(frame_max: usize) -> Self {
-        Self { bytes: BytesMut::new(), frame_max }
+        Self { bytes: framed::Output::default(), frame_max }
     }
 
     fn frame(&mut self, kind: u8, channel: u16, payload: impl FnOnce(&mut BytesMut)) {
-        let [high, low] = channel.to_be_bytes();
-        self.bytes.put_slice(&[kind, high, low, 0, 0, 0, 0]);
-        let start = self.bytes.len();
-        payload(&mut self.bytes);
-        let size = (self.bytes.len() - start) as u32;
-        self.bytes[start - 4..start].copy_from_slice(&size.to_be_bytes());
-        self.bytes.put_u8(END);
+        let out = self.bytes.tail();
+        put_head(out, kind, channel, 0);
+        let start = out.len();
+        payload(out);
+        let size = (out.len() - start) as u32;
+        out[start - 4..start].copy_from_slice(&size.to_be_bytes());
+        out.put_u8(END);
     }
 
     pub(crate) fn heartbeat(&mut self) {
@@ -98,8 +105,8 @@ impl Output {
         });
     }
 
-    /// Writes a content header, which the protocol cannot split, and the body frames.
-    pub(crate) fn content(&mut self, channel: u16, properties: &[u8], body: &[u8]) {
+    /// Writes a content header, which the protocol cannot split, and the body frames. `body` lies within `stored`.
+    pub(crate) fn content(&mut self, channel: u16, properties: &[u8], body: &[u8], stored: &Bytes) {
         self.frame(HEADER, channel, |out| {
             out.put_u16(CLASS_BASIC);
             out.put_u16(0);
@@ -107,7 +114,9 @@ impl Output {
             out.put_slice(properties);
         });
         for part in body.chunks(self.frame_max - OVERHEAD) {
-            self.frame(BODY, channel, |out| out.put_slice(part));
+            put_head(self.bytes.tail(), BODY, channel, part.len());
+            self.bytes.push_part(stored, part);
+            self.bytes.tail().put_u8(END);
         }
     }
 }

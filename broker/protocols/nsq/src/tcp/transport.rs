@@ -3,13 +3,13 @@
 use crate::error::Closed;
 use crate::wire::{Codec, Compression, Frames};
 use geminga_common::byte_meter::Meter;
-use geminga_common::framed::{Input, PartialFrame};
+use geminga_common::framed::{Input, Output, PartialFrame};
 use geminga_common::tls::{Acceptor, PeerCertificate, Stream};
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 const READ_MAX: usize = 128 << 10;
@@ -27,9 +27,7 @@ pub(super) struct Transport {
     meter: Meter,
     codec: Option<Codec>,
     compressed_input: Input,
-    /// The output that is being written, after compression. It is cleared when it has been flushed.
-    sending: Vec<u8>,
-    sent: usize,
+    compressed_output: Output,
 }
 
 impl Transport {
@@ -41,8 +39,7 @@ impl Transport {
             meter,
             codec: None,
             compressed_input: Input::default(),
-            sending: Vec::new(),
-            sent: 0,
+            compressed_output: Output::default(),
         }
     }
 
@@ -52,7 +49,7 @@ impl Transport {
 
     /// The bytes that wait to be written.
     pub(super) fn backlog(&self) -> usize {
-        self.out.0.len() + self.sending.len() - self.sent
+        self.out.0.len() + self.compressed_output.len()
     }
 
     /// Sends the pending output unchanged, and confirms each upgrade inside the new layer.
@@ -105,8 +102,8 @@ impl Transport {
     pub(super) fn shrink(&mut self) {
         self.input.shrink();
         self.compressed_input.shrink();
-        self.out.0.shrink_to_fit();
-        self.sending.shrink_to_fit();
+        self.out.0.shrink();
+        self.compressed_output.shrink();
     }
 
     /// Sends the remaining output. Input is discarded until its end, because a reset could destroy that output.
@@ -122,26 +119,19 @@ impl Transport {
 
     fn poll_flush(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            if self.sending.is_empty() {
-                match &mut self.codec {
-                    _ if self.out.0.is_empty() => return Poll::Ready(Ok(())),
-                    Some(codec) => codec.encode(&self.out.0, &mut self.sending)?,
-                    None => std::mem::swap(&mut self.out.0, &mut self.sending),
-                }
-                self.out.0.clear();
+            if let Some(codec) = &mut self.codec
+                && self.compressed_output.is_flushed()
+                && !self.out.0.is_empty()
+            {
+                let mut compressed = Vec::new();
+                codec.encode(&self.out.0.take(), &mut compressed)?;
+                self.compressed_output.push_slice(compressed.into());
             }
-            while self.sent < self.sending.len() {
-                match ready!(Pin::new(&mut self.stream).poll_write(task, &self.sending[self.sent..]))? {
-                    0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                    count => {
-                        self.sent += count;
-                        self.meter.sent(count);
-                    }
-                }
+            let output = if self.codec.is_some() { &mut self.compressed_output } else { &mut self.out.0 };
+            if output.is_flushed() {
+                return Poll::Ready(Ok(()));
             }
-            ready!(Pin::new(&mut self.stream).poll_flush(task))?;
-            self.sending.clear();
-            self.sent = 0;
+            self.meter.sent(ready!(output.poll_write(task, &mut self.stream, usize::MAX))?);
         }
     }
 

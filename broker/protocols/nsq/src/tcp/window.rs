@@ -88,7 +88,7 @@ mod tests {
             let mut out = Frames::default();
             [stored(), second, stored()].into_iter().for_each(|it| window.push(it, 1, 1, Code::PUB_FAILED));
             assert_eq!((window.answer_stored(&mut out), window.answer_stored(&mut out)), (outcome, Ok(())));
-            assert_eq!(out.0, b"\0\0\0\x06\0\0\0\0OK");
+            assert_eq!(&out.0.take()[..], b"\0\0\0\x06\0\0\0\0OK");
         }
     }
 }

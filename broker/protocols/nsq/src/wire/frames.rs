@@ -2,7 +2,8 @@
 
 use super::command::MessageId;
 use crate::error::ProtocolError;
-use bytes::BufMut as _;
+use bytes::{BufMut as _, Bytes};
+use geminga_common::framed::Output;
 
 const RESPONSE: u32 = 0;
 const ERROR: u32 = 1;
@@ -10,7 +11,7 @@ const MESSAGE: u32 = 2;
 
 /// Encoded frames that wait to be sent.
 #[derive(Default)]
-pub(crate) struct Frames(pub(crate) Vec<u8>);
+pub(crate) struct Frames(pub(crate) Output);
 
 impl Frames {
     pub(crate) fn ok(&mut self) {
@@ -18,23 +19,26 @@ impl Frames {
     }
 
     pub(crate) fn response(&mut self, text: &str) {
-        self.frame(RESPONSE, &[text.as_bytes()]);
+        self.frame(RESPONSE, &[text.as_bytes()], 0);
     }
 
     pub(crate) fn error(&mut self, error: &ProtocolError) {
-        self.frame(ERROR, &[error.to_string().as_bytes()]);
+        self.frame(ERROR, &[error.to_string().as_bytes()], 0);
     }
 
-    pub(crate) fn message(&mut self, id: MessageId, publish_ms: u64, attempt: u32, body: &[u8]) {
+    pub(crate) fn message(&mut self, id: MessageId, publish_ms: u64, attempt: u32, body: &Bytes) {
         let nanoseconds = publish_ms.saturating_mul(1_000_000);
         let attempt = attempt.try_into().unwrap_or(u16::MAX);
-        self.frame(MESSAGE, &[&nanoseconds.to_be_bytes(), &attempt.to_be_bytes(), &id.0, body]);
+        self.frame(MESSAGE, &[&nanoseconds.to_be_bytes(), &attempt.to_be_bytes(), &id.0], body.len());
+        self.0.push(body);
     }
 
-    fn frame(&mut self, kind: u32, parts: &[&[u8]]) {
-        let size = size_of_val(&kind) + parts.iter().map(|part| part.len()).sum::<usize>();
-        self.0.put_u32(size as u32);
-        self.0.put_u32(kind);
-        parts.iter().for_each(|part| self.0.extend_from_slice(part));
+    /// Writes a frame, except for its last `body_bytes`.
+    fn frame(&mut self, kind: u32, parts: &[&[u8]], body_bytes: usize) {
+        let size = size_of_val(&kind) + parts.iter().map(|part| part.len()).sum::<usize>() + body_bytes;
+        let out = self.0.tail();
+        out.put_u32(size as u32);
+        out.put_u32(kind);
+        parts.iter().for_each(|part| out.extend_from_slice(part));
     }
 }

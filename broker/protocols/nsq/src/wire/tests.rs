@@ -84,8 +84,8 @@ fn limits_apply_before_the_body_arrives() {
 #[test]
 fn a_message_frame_has_time_attempts_and_id() {
     let mut frames = Frames::default();
-    frames.message(MessageId::new(10, 255), 1, 70_000, b"x");
-    assert_eq!(frames.0, b"\0\0\0\x1f\0\0\0\x02\0\0\0\0\0\x0f\x42\x40\xff\xff000a0000000000ffx");
+    frames.message(MessageId::new(10, 255), 1, 70_000, &"x".into());
+    assert_eq!(&frames.0.take()[..], b"\0\0\0\x1f\0\0\0\x02\0\0\0\0\0\x0f\x42\x40\xff\xff000a0000000000ffx");
 }
 
 #[test]

@@ -39,8 +39,10 @@ async fn subscribe(
         sub_type: kind as i32,
         ..Default::default()
     };
-    let spec = consume::spec(peer, topic.name(), &command, false).unwrap();
-    server.session.reader(topic.name(), spec, SeekTarget::Earliest).await.unwrap()
+    let mut spec = consume::spec(peer, topic.name(), &command, false).unwrap();
+    spec.durable = false;
+    spec.start = Some(SeekTarget::Earliest);
+    server.session.subscribe(topic.name(), spec, &Default::default()).await.unwrap()
 }
 
 /// The consumer id, entry id and redelivery count of the next message.

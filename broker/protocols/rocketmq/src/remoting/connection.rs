@@ -8,27 +8,25 @@ use super::transactions;
 use crate::calls::{Check, CheckBack};
 use crate::grpc::Budgets;
 use crate::login::Peer;
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_broker_gateway::topic_changes::TopicChanges;
 use geminga_common::budget::{Budget, Permit};
 use geminga_common::connections::ConnectionPermit;
-use geminga_common::framed::Output;
+use geminga_common::framed::{Input, Output};
 use geminga_common::tls::Stream;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 /// RocketMQ's limit.
 const FRAME_BYTES_MAX: usize = 16 << 20;
-const READ_BYTES: usize = 16 << 10;
 /// Only frames above this size count against the broker's budget.
 const LARGE_BYTES: usize = 64 << 10;
 /// The connection stops reading at this many unanswered requests, at this many of their bytes, or of unsent bytes.
@@ -56,7 +54,7 @@ pub(crate) struct Shared {
 
 struct Connection<'a> {
     context: &'a Context,
-    input: BytesMut,
+    input: Input,
     /// The size of the frame that is arriving, once that is known, and its charge.
     arriving: (usize, Option<Permit>),
     /// Each returns the size of its frame.
@@ -106,9 +104,11 @@ pub(crate) async fn serve(
         commits: Default::default(),
         callers: Default::default(),
     };
+    let mut input = Input::default();
+    input.bytes.extend_from_slice(&[first]);
     let mut connection = Connection {
         context: &context,
-        input: [first][..].into(),
+        input,
         arriving: Default::default(),
         requests: Default::default(),
         request_bytes: Default::default(),
@@ -159,17 +159,9 @@ impl Connection<'_> {
             }
             let has_room = self.output.len() < UNSENT_BYTES_MAX;
             let may_read = self.has_room() && charging.is_none();
-            let missing = self.arriving.0.saturating_sub(self.input.len());
-            if may_read && self.input.capacity() - self.input.len() < missing.max(READ_BYTES / 4) {
-                self.input.reserve(missing.max(if self.request_bytes > READ_BYTES {
-                    LARGE_BYTES
-                } else {
-                    READ_BYTES
-                }));
-            }
+            let reserve_max = self.arriving.0.saturating_sub(self.input.bytes.len()).max(LARGE_BYTES);
             let has_output = !self.output.is_flushed();
             let write = poll_fn(|task| self.output.poll_write(task, &mut writer, usize::MAX));
-            let mut space = (&mut self.input).limit(missing.max(LARGE_BYTES));
             tokio::select! {
                 biased;
                 Some(done) = self.requests.next() => self.finish(done),
@@ -189,7 +181,7 @@ impl Connection<'_> {
                 Some((notice, charge)) = notices.recv(), if has_room => self.send(notice, charge),
                 Some(check) = checks.recv(), if has_room => self.send(transactions::check_request(context, *check), None),
                 Some(charge) = async { Some(charging.as_mut()?.await) } => (self.arriving.1, charging) = (Some(charge), None),
-                read = partial.read(self.arriving.0, reader.read_buf(&mut space)), if may_read => {
+                read = partial.read(self.arriving.0, self.input.read(&mut reader, reserve_max)), if may_read => {
                     let Ok(Ok(1..)) = read else { break };
                 }
             }
@@ -215,15 +207,15 @@ impl Connection<'_> {
     fn start_requests(&mut self) -> Result<(), Malformed> {
         let context = self.context;
         loop {
-            self.arriving.0 = frame_size(&self.input, FRAME_BYTES_MAX)?.unwrap_or(0);
-            if self.arriving.0 == 0 || self.arriving.0 > self.input.len() {
+            self.arriving.0 = frame_size(&self.input.bytes, FRAME_BYTES_MAX)?.unwrap_or(0);
+            if self.arriving.0 == 0 || self.arriving.0 > self.input.bytes.len() {
                 return Ok(());
             }
             let (size, charge) = std::mem::take(&mut self.arriving);
-            let request = Command::decode(self.input.split_to(size).freeze())?;
+            let request = Command::decode(self.input.bytes.split_to(size).freeze())?;
             if size > LARGE_BYTES {
                 // Otherwise the connection would keep the large buffer.
-                self.input = self.input[..].into();
+                self.input.bytes = self.input.bytes[..].into();
             }
             if !request.is_response() {
                 self.request_bytes += size;

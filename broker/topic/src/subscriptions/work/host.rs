@@ -1,7 +1,7 @@
 //! A queue on its subscription. In each turn it applies acknowledgements, lets the engine deliver, meets the engine's
 //! needs, and stores the records that are due.
 
-use super::Turn;
+use super::QueueTurn;
 use crate::consumer_config::{ConsumerConfig, QueueEvent};
 use crate::context::Now;
 use crate::indexed::bounds;
@@ -42,7 +42,7 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 const PAUSED_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The acknowledgements go first, so that a crash cannot keep a message and lose its record.
-fn store(Turn { sub, topic, cursors, resume, .. }: &mut Turn<'_>) {
+fn store(QueueTurn { sub, topic, cursors, resume, .. }: &mut QueueTurn<'_>) {
     if sub.journal.has_changed() && !sub.is_being_deleted {
         persist::persist(sub, cursors, resume, topic);
         write_journal(sub, cursors, resume, topic);
@@ -136,7 +136,7 @@ impl Work {
     }
 
     /// Makes the engine and the cursor agree on what is acknowledged.
-    fn reconcile(&mut self, turn: &mut Turn<'_>, now: Now) {
+    fn reconcile(&mut self, turn: &mut QueueTurn<'_>, now: Now) {
         let Self { queue, source, .. } = self;
         if !queue.changes.finished.is_empty() {
             turn.sub.count_acks(source.consumer, queue.changes.finished.len() as u64, now);
@@ -175,7 +175,7 @@ impl Work {
     }
 
     /// The ready messages are read only if others must stay.
-    fn purge(&mut self, Turn { sub, topic, durable, .. }: &mut Turn<'_>) {
+    fn purge(&mut self, QueueTurn { sub, topic, durable, .. }: &mut QueueTurn<'_>) {
         let stats = self.queue.stats();
         let old_floor = sub.acks.floor();
         self.queue.purge(bounds::stable(topic));
@@ -194,7 +194,7 @@ impl Work {
     }
 
     /// The dispatcher has applied the rate limits to these entries.
-    fn advance_prefetched(&mut self, turn: &mut Turn<'_>, now: Now) -> Need {
+    fn advance_prefetched(&mut self, turn: &mut QueueTurn<'_>, now: Now) -> Need {
         let has_demand = self.queue.consumers.has_demand();
         if has_demand && self.checked_at.is_none_or(|at| now.mono >= at + PAUSE_DELAY) {
             self.checked_at = Some(now.mono);
@@ -211,10 +211,10 @@ impl Work {
         self.queue.advance(now.wall_ms, &mut |_| true)
     }
 
-    fn advance_scanned(&mut self, turn: &mut Turn<'_>, now: Now) -> Need {
+    fn advance_scanned(&mut self, turn: &mut QueueTurn<'_>, now: Now) -> Need {
         let (unscanned, is_inexact) = self.source.unscanned(turn);
         let queue = &mut self.queue;
-        let Turn { sub, topic, .. } = turn;
+        let QueueTurn { sub, topic, .. } = turn;
         let has_demand = queue.consumers.has_demand();
         let delayed = queue.stats().deferred;
         let has_delays = delayed > 0 || has_delayed_entries(topic);
@@ -249,7 +249,7 @@ impl Work {
     }
 
     /// Returns whether it has started a job.
-    fn start_job(&mut self, turn: &mut Turn<'_>, need: Need, now: Now) -> bool {
+    fn start_job(&mut self, turn: &mut QueueTurn<'_>, need: Need, now: Now) -> bool {
         if !turn.sub.read_backoff.may_read(now.mono) || self.loader.job.is_some() {
             return false;
         }
@@ -289,7 +289,7 @@ impl Work {
     }
 
     /// Answers the polls and inquiries that need not wait, and runs the timers.
-    fn finish_turn(&mut self, turn: &mut Turn<'_>, need: Need, now: Now) {
+    fn finish_turn(&mut self, turn: &mut QueueTurn<'_>, need: Need, now: Now) {
         let error = turn.sub.read_backoff.wait_reason().filter(|_| matches!(need, Need::Scan | Need::Load));
         let is_settled = error.is_some() || matches!(need, Need::Nothing | Need::ScanAhead);
         self.is_settled = is_settled && error.is_none();
@@ -319,7 +319,7 @@ impl Work {
 
 impl Work {
     /// Returns whether it needs another turn at once. Polls end only if this run is the last of the turn.
-    pub(super) fn run(&mut self, turn: &mut Turn<'_>, is_last: bool) -> bool {
+    pub(super) fn run(&mut self, turn: &mut QueueTurn<'_>, is_last: bool) -> bool {
         let now = turn.topic.now();
         let prefetched = self.source.prefetched.len();
         let mut rounds = 0;
@@ -356,7 +356,7 @@ impl Work {
     }
 
     /// Passes the whole state to the journal.
-    pub(super) fn close(mut self, turn: &mut Turn<'_>) {
+    pub(super) fn close(mut self, turn: &mut QueueTurn<'_>) {
         if turn.sub.is_being_deleted {
             return;
         }
@@ -371,10 +371,10 @@ impl Work {
     }
 
     /// Stores the counts if they are exact, so that stats need not load the topic.
-    fn save_counts(&mut self, turn: &mut Turn<'_>) {
+    fn save_counts(&mut self, turn: &mut QueueTurn<'_>) {
         let Some(counts) = self.queue.closed_counts().filter(|_| self.is_settled) else { return };
         let (unscanned, is_inexact) = self.source.unscanned(turn);
-        let Turn { sub, topic, .. } = turn;
+        let QueueTurn { sub, topic, .. } = turn;
         let needs_scan = unscanned > 0 && (is_inexact || counts.deferred > 0 || has_delayed_entries(topic));
         let bounds = bounds::known(topic);
         let is_exact = unscanned == self.queue.supply.unscanned && !needs_scan && bounds.stable == bounds.end;

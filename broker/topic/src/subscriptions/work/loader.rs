@@ -1,7 +1,7 @@
 //! Reads and decodes entries for a queue, one job at a time. A job runs on the topic's task until it has to wait, so
 //! cached, small entries cost no further turn.
 
-use super::Turn;
+use super::QueueTurn;
 use super::address::Address;
 use crate::consumer_config::Engine;
 use crate::state::set_aside;
@@ -15,7 +15,7 @@ use futures::FutureExt as _;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_queue::{Record, State};
 use geminga_broker_rules::TopicError;
-use geminga_broker_rules::stored_message::Place;
+use geminga_broker_rules::stored_message::{Place, QueueMessage};
 use geminga_broker_storage::cursor::Log as _;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
 use geminga_common::error::{Code, Coded as _};
@@ -23,9 +23,9 @@ use geminga_common::ids::Position;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Passes the unacknowledged messages of a scan to the queue.
-fn insert(turn: &mut Turn<'_>, source: &mut Source, queue: &mut Engine, decoded: Decoded) {
+fn insert(turn: &mut QueueTurn<'_>, source: &mut Source, queue: &mut Engine, decoded: Decoded) {
     let Decoded { read, counts, messages, end, delays } = decoded;
-    let Turn { sub, topic, .. } = turn;
+    let QueueTurn { sub, topic, .. } = turn;
     let mut redelivery_counts = BTreeMap::new();
     for _ in 0..end.0 {
         if source.prefetched.front().is_none_or(|it| read.rest.is_some_and(|(_, at)| at == it.read.position))
@@ -80,8 +80,14 @@ fn insert(turn: &mut Turn<'_>, source: &mut Source, queue: &mut Engine, decoded:
     }
 }
 
+/// Whether the messages are the first of the wanted ones.
+fn is_prefix(messages: &[QueueMessage], wanted: &[u64]) -> bool {
+    let indexes = messages.iter().map(|message| &message.index);
+    !messages.is_empty() && indexes.eq(wanted.iter().take(messages.len()))
+}
+
 impl Loader {
-    pub(super) fn scan(&mut self, turn: &mut Turn<'_>, source: &mut Source) {
+    pub(super) fn scan(&mut self, turn: &mut QueueTurn<'_>, source: &mut Source) {
         if source.consumer.is_some() {
             self.job = Some(Job::Scan);
             return self.decode(turn, source, source.prefetched.iter().map(|it| it.read.clone()).collect());
@@ -92,7 +98,7 @@ impl Loader {
         }
     }
 
-    pub(super) fn load(&mut self, turn: &mut Turn<'_>, source: &Source, queue: &mut Engine) {
+    pub(super) fn load(&mut self, turn: &mut QueueTurn<'_>, source: &Source, queue: &mut Engine) {
         let mut wanted = queue.wanted();
         let mut positions = Vec::new();
         let mut seen = BTreeSet::new();
@@ -116,7 +122,13 @@ impl Loader {
         self.start(turn, source, Job::Load(wanted), outcome);
     }
 
-    pub(super) fn start(&mut self, turn: &mut Turn<'_>, source: &Source, job: Job, outcome: ReadOutcome) {
+    pub(super) fn start(
+        &mut self,
+        turn: &mut QueueTurn<'_>,
+        source: &Source,
+        job: Job,
+        outcome: ReadOutcome,
+    ) {
         self.job = Some(job);
         // Filters work on the format that the dispatcher delivers.
         let is_filtered = source.consumer.is_some() && turn.sub.filtering.is_some();
@@ -134,11 +146,11 @@ impl Loader {
         }
     }
 
-    fn address(&self, turn: &Turn<'_>) -> Address {
+    fn address(&self, turn: &QueueTurn<'_>) -> Address {
         Address { resume: turn.resume.clone(), name: self.name.clone() }
     }
 
-    fn decode(&mut self, turn: &Turn<'_>, source: &Source, entries: Vec<ReadEntry>) {
+    fn decode(&mut self, turn: &QueueTurn<'_>, source: &Source, entries: Vec<ReadEntry>) {
         // A dispatcher holds delayed entries back itself.
         let applies_delays = source.consumer.is_none() && turn.topic.policies.dispatch.delayed_delivery;
         let delay = |read: &ReadEntry| Some((read.position, turn.topic.context.formats.delivery_time(read)?));
@@ -155,9 +167,9 @@ impl Loader {
     }
 
     /// Continues the job as far as it can without waiting.
-    pub(super) fn resume(&mut self, turn: &mut Turn<'_>, source: &mut Source, queue: &mut Engine) {
+    pub(super) fn resume(&mut self, turn: &mut QueueTurn<'_>, source: &mut Source, queue: &mut Engine) {
         while let Some(progress) = self.progress.take() {
-            let Turn { sub, topic, durable, .. } = turn;
+            let QueueTurn { sub, topic, durable, .. } = turn;
             match progress {
                 Progress::Read(Ok(entries))
                     if source.consumer.is_some()
@@ -196,7 +208,7 @@ impl Loader {
 
     fn complete(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut QueueTurn<'_>,
         source: &mut Source,
         queue: &mut Engine,
         mut decoded: Decoded,
@@ -210,6 +222,8 @@ impl Loader {
         set_aside::record(turn.topic, turn.cursors, unreadable);
         match self.job.take() {
             Some(Job::Scan) => insert(turn, source, queue, decoded),
+            // The usual case, which needs no map.
+            Some(Job::Load(wanted)) if is_prefix(&decoded.messages, &wanted) => queue.fill(decoded.messages),
             Some(Job::Load(wanted)) => {
                 let mut found: BTreeMap<_, _> =
                     decoded.messages.into_iter().map(|it| (it.index, it)).collect();

@@ -20,7 +20,7 @@ pub(crate) use counts::count;
 use geminga_broker_storage::cursor::{CursorLog, DurableFloor};
 
 /// The surroundings of a queue, which is taken out of its subscription while it runs.
-pub(super) struct Turn<'a> {
+pub(super) struct QueueTurn<'a> {
     pub(super) sub: &'a mut Subscription,
     pub(super) topic: &'a mut TopicState,
     pub(super) durable: &'a mut DurableFloor,
@@ -28,7 +28,7 @@ pub(super) struct Turn<'a> {
     pub(super) resume: &'a Resume<Subscriptions>,
 }
 
-impl Turn<'_> {
+impl QueueTurn<'_> {
     /// Runs the subscription's queue, if it has one. Returns whether that needs another turn at once.
     pub(super) fn run(&mut self, is_last: bool) -> bool {
         let Some(mut work) = self.sub.work.take() else { return false };
@@ -51,7 +51,7 @@ pub(crate) fn close_matching(
         if is_closed(sub)
             && let Some(work) = sub.work.take()
         {
-            work.close(&mut Turn {
+            work.close(&mut QueueTurn {
                 sub,
                 topic,
                 durable: &mut subs.durable,

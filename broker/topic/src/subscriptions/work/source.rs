@@ -3,7 +3,7 @@
 //! A queue either scans the log itself, or is a consumer of the subscription's dispatcher. As a consumer it gets delayed
 //! entries when they are due, and shares the subscription with other consumers.
 
-use super::Turn;
+use super::QueueTurn;
 use crate::indexed::assembler::CHUNK_SPAN_MS;
 use crate::indexed::bounds;
 use crate::request::AckedId;
@@ -50,7 +50,7 @@ pub(crate) fn next_read(
 
 impl Source {
     /// Lets the dispatcher deliver more once half of the prefetched entries are used.
-    pub(super) fn refill(&mut self, turn: &mut Turn<'_>, now_ms: u64) {
+    pub(super) fn refill(&mut self, turn: &mut QueueTurn<'_>, now_ms: u64) {
         let Some(key) = self.consumer else { return };
         if self.requested <= PREFETCH.0 / 2 {
             turn.sub.add_permits(
@@ -63,8 +63,8 @@ impl Source {
     }
 
     /// The number of messages that the queue's own scan has not reached, and whether that may be wrong.
-    pub(super) fn unscanned(&mut self, turn: &mut Turn<'_>) -> (u64, bool) {
-        let Turn { sub, topic, .. } = turn;
+    pub(super) fn unscanned(&mut self, turn: &mut QueueTurn<'_>) -> (u64, bool) {
+        let QueueTurn { sub, topic, .. } = turn;
         if sub.acks.floor() > self.scanned.0 {
             self.scanned = (sub.acks.floor(), None);
         }
@@ -81,7 +81,7 @@ impl Source {
     }
 
     /// Applies the acknowledgements. Also acknowledges the chunks of acknowledged and abandoned messages.
-    pub(super) fn flush(&mut self, Turn { sub, topic, durable, .. }: &mut Turn<'_>) {
+    pub(super) fn flush(&mut self, QueueTurn { sub, topic, durable, .. }: &mut QueueTurn<'_>) {
         if self.acks.is_empty() && self.chunks.is_empty() {
             return;
         }

@@ -77,7 +77,7 @@ pub struct QueueHandle {
 }
 
 /// Completes when a message is stored. Dropping it does not withdraw the message.
-pub struct Receipt(Awaited);
+pub struct PendingConfirm(Awaited);
 
 enum Awaited {
     Reply {
@@ -88,7 +88,7 @@ enum Awaited {
     Other(Mutex<BoxFuture<'static, Result<(), QueueError>>>),
 }
 
-impl Receipt {
+impl PendingConfirm {
     /// A receipt for a message that the protocol stores elsewhere.
     #[must_use]
     pub fn channel() -> (oneshot::Sender<Result<(), QueueError>>, Self) {
@@ -102,7 +102,7 @@ impl Receipt {
     }
 }
 
-impl Future for Receipt {
+impl Future for PendingConfirm {
     type Output = Result<(), QueueError>;
 
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
@@ -124,18 +124,18 @@ impl QueueHandle {
     }
 
     /// Waits for room in the publish windows, then queues a message. A crash of the queue's broker may store it twice.
-    pub fn publish(&self, payload: Bytes) -> impl Future<Output = Receipt> {
+    pub fn publish(&self, payload: Bytes) -> impl Future<Output = PendingConfirm> {
         self.publish_as(Arrival::New, payload)
     }
 
     /// Like [`Self::publish`], also for a message that is moved within the tenant.
-    pub async fn publish_as(&self, arrival: Arrival, payload: Bytes) -> Receipt {
+    pub async fn publish_as(&self, arrival: Arrival, payload: Bytes) -> PendingConfirm {
         let size = payload.len() + MESSAGE_OVERHEAD;
         let take = |nth: usize| tokio::task::unconstrained(self.inner.windows[nth].reserve(size));
         let _room = [take(0).await, take(1).await];
         let (reply, result) = oneshot::channel();
         self.inner.channel.push(Pending::Publish { client: self.client, arrival, payload, reply, _room });
-        Receipt(Awaited::Reply { result, _queue: Some(self.clone()) })
+        PendingConfirm(Awaited::Reply { result, _queue: Some(self.clone()) })
     }
 
     fn start(

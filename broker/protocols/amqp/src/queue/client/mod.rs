@@ -3,5 +3,5 @@
 mod handle;
 mod state;
 
-pub use handle::{Consumer, Inbox, QueueHandle, Queues, Receipt};
+pub use handle::{Consumer, Inbox, PendingConfirm, QueueHandle, Queues};
 pub use state::{Delivery, Event, Token};

@@ -27,7 +27,8 @@ pub(super) type Reply<T> = oneshot::Sender<Result<T, QueueError>>;
 pub struct Token {
     link: Sender<WithBody<Command>>,
     index: u64,
-    outcome: Outcome,
+    /// What a drop reports. `None` once the delivery is settled.
+    fallback: Option<Outcome>,
 }
 
 impl Token {
@@ -39,18 +40,21 @@ impl Token {
 
     /// Records that a client has seen the message.
     pub fn mark_sent(&mut self) {
-        self.outcome = Outcome::Requeue;
+        self.fallback = Some(Outcome::Requeue);
     }
 
     /// Ends the delivery.
     pub fn settle(mut self, outcome: Outcome) {
-        self.outcome = outcome;
+        self.fallback = None;
+        self.link.send(Command::Settle(self.index, outcome).into());
     }
 }
 
 impl Drop for Token {
     fn drop(&mut self) {
-        self.link.send(Command::Settle(self.index, self.outcome).into());
+        if let Some(outcome) = self.fallback {
+            self.link.send(Command::Settle(self.index, outcome).into());
+        }
     }
 }
 
@@ -237,7 +241,7 @@ impl Client for State {
             payload,
             redelivered,
             count,
-            token: Token { link: link.clone(), index, outcome: Outcome::Unsent },
+            token: Token { link: link.clone(), index, fallback: Some(Outcome::Unsent) },
         };
         match notice {
             Notice::Confirm(id, result) => {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_gateway::{ConsumerConfig, Engine, QueueEvent};
 use geminga_broker_queue::{self as work, Claim, ClosedCounts, NEVER, Policy, Priorities, Receipt};
+use geminga_broker_rpc::WithBody;
 use geminga_broker_rules::stored_message::StoredMessage;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -97,7 +98,7 @@ impl work::Sink for Outlet {
         if self.is_get {
             self.found = Some((delivered, payload));
         } else {
-            (self.notices)(Notice::Deliver(self.id, delivered), payload);
+            self.notices.send(WithBody(Notice::Deliver(self.id, delivered), payload));
         }
     }
 
@@ -105,7 +106,7 @@ impl work::Sink for Outlet {
         let (delivered, payload) = self.found.take().unzip();
         let answer =
             read_error.map_or(Ok((counts(stats), delivered)), |it| Err(QueueError::Refused(it.to_owned())));
-        (self.notices)(Notice::Answer(self.id, answer), payload.unwrap_or_default());
+        self.notices.send(WithBody(Notice::Answer(self.id, answer), payload.unwrap_or_default()));
     }
 }
 

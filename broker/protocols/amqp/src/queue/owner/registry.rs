@@ -7,12 +7,11 @@ use super::store::{Durable, Store};
 use super::task::{Idle, Input, Links, OpenedQueue, Task};
 use super::transient::Transient;
 use super::ttls::Ttls;
-use super::writer::Writer;
+use super::writer::QueueWriter;
 use super::{engine, stream};
 use crate::queue::link::{Command, Notice, Notices, Open};
 use crate::queue::protocol::Protocol;
 use crate::queue::types::{QueueError, QueueSpec};
-use bytes::Bytes;
 use futures::FutureExt as _;
 use geminga_broker_gateway::home::Home;
 use geminga_broker_gateway::session::QueueRate;
@@ -39,7 +38,6 @@ impl Owners {
         let memory = MemoryLimits::new();
         let owners = Arc::new(Self { core: core.clone(), protocol, memory, running: Mutex::default() });
         core.rpc().serve(&owners, |owners, _, Open(spec), notices| {
-            let notices = Arc::new(move |notice, payload| notices.send(WithBody(notice, payload)));
             std::future::ready(owners.attach(&spec, notices))
         });
         owners
@@ -72,7 +70,7 @@ impl Owners {
         if let Poll::Ready(unread) = inputs.poll_all(&Context::from_waker(Waker::noop())) {
             links.extend(unread.iter().filter_map(Input::attached));
         }
-        links.values().for_each(|link| link(Notice::Closed(error.clone()), Bytes::new()));
+        links.values().for_each(|link| link.send(Notice::Closed(error.clone()).into()));
         if error == QueueError::Unavailable
             && !self.core.is_draining()
             && let Some(protocol) = self.protocol.upgrade()
@@ -154,7 +152,7 @@ impl Owners {
                 Transient::new(engine::config(&spec.settings, &ttls, sender).engine(), memory, spill, rate);
             (None, Store::Transient(Box::new(store)), ttls)
         };
-        let writer = Writer::start(core, spec, log);
+        let writer = QueueWriter::start(core, spec, log);
         let task = Task::new(core, spec, &*protocol, OpenedQueue { store, ttls, events }, &writer, links);
         let is_at_home = task.is_at_home;
         let result = tokio::select! {

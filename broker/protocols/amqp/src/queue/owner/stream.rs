@@ -5,18 +5,18 @@ use super::retention;
 use super::store::{Opened, open_topic};
 use super::task::{Idle, Input, Links, MAINTENANCE_INTERVAL};
 use super::traffic::Traffic;
-use super::writer::{Publish, Writer};
+use super::writer::{Publish, QueueWriter};
 use crate::entry::split;
 use crate::queue::link::{Call, Command, Delivered, Notice, Notices};
 use crate::queue::protocol::Protocol;
 use crate::queue::types::{ConsumerOptions, Outcome, QueueError, QueueSpec, Start, Stats};
-use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_gateway::{Core, LogQuery, LogReader};
 use geminga_broker_queue::ConsumerId;
+use geminga_broker_rpc::WithBody;
 use geminga_broker_rpc::mailbox::Mailbox;
 use geminga_common::clock::Mono;
 use std::collections::HashMap;
@@ -37,7 +37,7 @@ struct Stream<'a> {
     protocol: &'a dyn Protocol,
     topic: Opened,
     reader: LogReader,
-    writer: &'a Writer,
+    writer: &'a QueueWriter,
     links: &'a mut Links,
     /// Dropping a sender ends its follower.
     consumers: HashMap<ConsumerId, watch::Sender<Credit>>,
@@ -56,7 +56,7 @@ pub(super) async fn serve(
     let mut topic = open_topic(core, spec).await?;
     retention::apply(core, &spec.topic, &spec.settings, topic.own_rows()).await?;
     let reader = topic.log.reader().await?;
-    let writer = &Writer::start(core, spec, Some(topic.log.clone()));
+    let writer = &QueueWriter::start(core, spec, Some(topic.log.clone()));
     let protocol = &*protocol;
     let traffic = Traffic::new(core.clock().mono());
     let result = Stream {
@@ -147,7 +147,7 @@ impl Stream<'_> {
     async fn call(&mut self, key: ConsumerId, call: Call, notices: Notices) -> Result<(), QueueError> {
         let stats = self.stats().await?;
         let answer = |result: Result<_, _>| {
-            notices(Notice::Answer(key.1, result.map(|first| (stats, first))), Bytes::new())
+            notices.send(Notice::Answer(key.1, result.map(|first| (stats, first))).into())
         };
         match call {
             Call::Stats | Call::Touch => answer(Ok(None)),
@@ -186,7 +186,7 @@ impl Stream<'_> {
                     self.topic.log.delete_if_unused().await?;
                 }
                 self.protocol.deleted(self.spec).await;
-                notices(Notice::Answer(key.1, Ok((Stats::default(), None))), Bytes::new());
+                notices.send(Notice::Answer(key.1, Ok((Stats::default(), None))).into());
                 return Err(QueueError::Deleted);
             }
         }
@@ -262,10 +262,8 @@ impl Follower<'_> {
                 self.await_credit().await;
                 self.used = (self.used.0 + 1, self.used.1 + payload.len() as i64);
                 self.delivered.fetch_add(1, Relaxed);
-                (self.notices)(
-                    Notice::Deliver(self.id, Delivered { index, redelivered: false, count: 0 }),
-                    payload,
-                );
+                let delivered = Delivered { index, redelivered: false, count: 0 };
+                self.notices.send(WithBody(Notice::Deliver(self.id, delivered), payload));
             }
             self.next = read.next;
         }

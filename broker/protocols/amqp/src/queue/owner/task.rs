@@ -6,7 +6,7 @@ use super::placement::remote_owner;
 use super::store::Store;
 use super::traffic::Traffic;
 use super::ttls::Ttls;
-use super::writer::{Publish, Writer};
+use super::writer::{Publish, QueueWriter};
 use crate::entry::Message;
 use crate::queue::link::{Call, Command, Notice, Notices};
 use crate::queue::protocol::Protocol;
@@ -79,7 +79,7 @@ pub(super) struct Task<'a> {
     dead_letters: DeadLetters<'a>,
     events: (mpsc::Sender<QueueEvent>, mpsc::Receiver<QueueEvent>),
     traffic: Traffic,
-    writer: &'a Writer,
+    writer: &'a QueueWriter,
     links: &'a mut Links,
     /// Each with whether it is exclusive.
     consumers: BTreeMap<ConsumerId, bool>,
@@ -113,7 +113,7 @@ impl<'a> Task<'a> {
         spec: &'a QueueSpec,
         protocol: &'a dyn Protocol,
         OpenedQueue { store, ttls, events }: OpenedQueue,
-        writer: &'a Writer,
+        writer: &'a QueueWriter,
         links: &'a mut Links,
     ) -> Self {
         let now = core.clock().mono();
@@ -390,7 +390,7 @@ impl<'a> Task<'a> {
 
     async fn call(&mut self, key: ConsumerId, call: Call, notices: Notices) -> Result<(), QueueError> {
         let answer =
-            |result: Result<_, _>| notices(Notice::Answer(key.1, result.map(|it| (it, None))), Bytes::new());
+            |result: Result<_, _>| notices.send(Notice::Answer(key.1, result.map(|it| (it, None))).into());
         let shows_count = self.settings.delivery_limit.is_some() || self.settings.is_quorum();
         let is_get = matches!(call, Call::Get);
         let outlet = Outlet {
@@ -473,7 +473,7 @@ impl<'a> Task<'a> {
             };
             let is_deleted = result.is_ok();
             if let Some(notices) = self.links.get(&link) {
-                notices(Notice::Answer(id, result), Bytes::new());
+                notices.send(Notice::Answer(id, result).into());
             }
             if is_deleted {
                 return Err(QueueError::Deleted);

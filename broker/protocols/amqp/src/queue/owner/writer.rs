@@ -30,7 +30,7 @@ pub(super) struct Publish {
 
 impl Publish {
     pub(super) fn confirm(&self, result: Result<(), QueueError>) {
-        (self.link)(Notice::Confirm(self.id, result), Bytes::new());
+        self.link.send(Notice::Confirm(self.id, result).into());
     }
 }
 
@@ -40,20 +40,24 @@ enum Job {
     Flush(oneshot::Sender<()>),
 }
 
-pub(super) struct Writer {
+pub(super) struct QueueWriter {
     jobs: Mailbox<Job>,
     closing: CancellationToken,
     /// Cancelled when the writer has stopped, also because the topic was unloaded.
     pub(super) ended: CancellationToken,
 }
 
-impl Writer {
+impl QueueWriter {
     /// `log` is `None` for a queue in memory.
     pub(super) fn start(core: &Arc<Core>, spec: &QueueSpec, log: Option<SharedLog>) -> Self {
         let jobs = Mailbox::default();
         let [closing, ended] = [(); 2].map(|()| core.tasks().token().child_token());
-        let task =
-            Task { core: core.clone(), log, appender: None, rate: QueueRate::publish(core, &spec.topic) };
+        let task = WriterTask {
+            core: core.clone(),
+            log,
+            appender: None,
+            rate: QueueRate::publish(core, &spec.topic),
+        };
         let run = task.run(jobs.clone(), closing.clone()).boxed();
         let end = ended.clone();
         core.tasks().spawn("queue writer", OnFailure::Log, async move {
@@ -104,7 +108,7 @@ async fn open_appender(
     }
 }
 
-struct Task {
+struct WriterTask {
     core: Arc<Core>,
     log: Option<SharedLog>,
     appender: Option<Appender>,
@@ -112,7 +116,7 @@ struct Task {
     rate: QueueRate,
 }
 
-impl Task {
+impl WriterTask {
     async fn run(mut self, jobs: Mailbox<Job>, closing: CancellationToken) -> Option<()> {
         loop {
             let mut messages = VecDeque::new();

@@ -2,7 +2,7 @@
 
 use super::declarations::body;
 use super::fixture::{Fixture, Route, SETTLE_MS, Worker, credit, depth, drain, get, settle};
-use crate::queue::client::{QueueHandle, Receipt};
+use crate::queue::client::{PendingConfirm, QueueHandle};
 use crate::queue::types::Outcome;
 use futures::FutureExt as _;
 use futures::future::try_join_all;
@@ -42,7 +42,7 @@ const ROUNDS: usize = 48;
 const BURST: usize = 10;
 
 /// Publishes the next numbers, and lets the brokers take some steps, so that a fault finds the messages in progress.
-async fn burst(it: &Fixture, queue: &QueueHandle, receipts: &mut Vec<Receipt>, steps: usize) {
+async fn burst(it: &Fixture, queue: &QueueHandle, receipts: &mut Vec<PendingConfirm>, steps: usize) {
     for _ in 0..BURST {
         receipts.push(it.send(queue, &receipts.len().to_string()).await);
     }
@@ -60,7 +60,7 @@ fn without_repeats(numbers: Vec<usize>) -> Vec<usize> {
     numbers.into_iter().filter(|number| seen.insert(*number)).collect()
 }
 
-fn confirmed(receipts: Vec<Receipt>) -> BTreeSet<usize> {
+fn confirmed(receipts: Vec<PendingConfirm>) -> BTreeSet<usize> {
     (0..).zip(receipts).filter_map(|(number, it)| it.now_or_never()?.ok().map(|()| number)).collect()
 }
 

@@ -1,7 +1,7 @@
 //! One queue on two brokers, and clients of it.
 
 use super::declarations::{Declarations, body, encode};
-use crate::queue::client::{Consumer, Delivery, Event, Inbox, QueueHandle, Queues, Receipt};
+use crate::queue::client::{Consumer, Delivery, Event, Inbox, PendingConfirm, QueueHandle, Queues};
 use crate::queue::types::{ConsumerOptions, Outcome, QueueError, QueueSpec, Settings};
 use futures::FutureExt as _;
 use geminga_broker_node::simulated_cluster::{Broker, Cluster, elapse};
@@ -94,7 +94,7 @@ impl Fixture {
         self.brokers[route as usize].1.handle(self.spec.clone())
     }
 
-    pub(super) async fn send(&self, queue: &QueueHandle, body: &str) -> Receipt {
+    pub(super) async fn send(&self, queue: &QueueHandle, body: &str) -> PendingConfirm {
         queue.publish(encode(self.cluster.clock.wall_ms(), None, 0, body)).await
     }
 

@@ -3,9 +3,10 @@
 //! A sender is charged at once, and then waits until the debt from before its charge is paid. Senders therefore
 //! pass in the order of their arrival, except that small batches can overtake the debt of a large one.
 
+use super::SharedQuotas;
 use super::budget::{BudgetShare, BudgetShares};
-use super::{Amount, Direction, Rate, RateLimiter, RateScope, SharedQuotas};
 use geminga_bookie_client::ledgers::StorageClass;
+use geminga_broker_rules::quota::{Amount, Direction, Rate, RateLimiter, RateScope};
 use geminga_common::clock::{Clock, Mono};
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -2,17 +2,16 @@
 
 use super::budget::{BudgetShares, PublishBudget};
 use super::connections::Connections;
-use super::limiter::{Amount, Direction, Rate, RateLimiter, SharedLimiter, Tokens};
-use super::limits::RateScope;
 use super::peers::{LimiterId, LimiterOwner, QuotaPeers};
 use super::recent::Marker;
+use super::shared_limiter::SharedLimiter;
 use super::storage::StorageTable;
-use crate::client::Client;
-use crate::config::Config;
 use futures::future::BoxFuture;
 use geminga_api::quotas::{Activity, TenantQuota};
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_catalog::{Namespaces, ResourceGroup, TenantLimit};
+use geminga_broker_rules::quota::{Amount, Direction, Rate, RateLimiter, RateScope, Tokens};
+use geminga_broker_rules::{Client, Config};
 use geminga_common::clock::Clock;
 use geminga_common::names::{NamespaceName, TenantName};
 use parking_lot::Mutex;

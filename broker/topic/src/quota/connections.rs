@@ -1,8 +1,8 @@
 //! Counts the client connections that have a producer or a consumer in a tenant.
 
 use super::recent::Marker;
-use crate::client::Client;
 use futures::future::BoxFuture;
+use geminga_broker_rules::Client;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

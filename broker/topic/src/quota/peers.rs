@@ -1,8 +1,8 @@
 //! Requests about quotas from this broker to the others.
 
-use super::limiter::{Direction, Tokens};
 use geminga_broker_cluster::{Directory, Peer};
 use geminga_broker_rpc::{Call, Kind, Rpc, Service};
+use geminga_broker_rules::quota::{Direction, Tokens};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::names::TenantName;
 use parking_lot::Mutex;

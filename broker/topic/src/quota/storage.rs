@@ -14,16 +14,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// How a message reaches a topic. The storage quota refuses a message only when it first arrives.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Arrival {
-    /// From a client.
-    #[default]
-    New,
-    /// From another place in the tenant: it is a dead letter, is due, or has been committed.
-    Moved,
-}
-
 /// The size of one or more topics, without replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -1,1 +1,0 @@
-//! The counters of a tenant's traffic and connections.
