@@ -23,6 +23,7 @@ const TAIL_BYTES: usize = 1 << 20;
 pub(crate) const ID_LIMIT: u64 = 1 << 63;
 
 /// The result of trying a read in the write cache: an answer, or the segments that must be searched.
+#[allow(clippy::large_enum_variant)] // matched at once, and never stored
 pub(crate) enum ReadStart {
     Answered(ReadAnswer),
     /// The write cache cannot answer the read. Search these segments for it, on a reader thread.

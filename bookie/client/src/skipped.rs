@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use geminga_common::ids::EntryId;
 
-const WORDS: usize = 16;
+const WORDS: usize = 64;
 
-/// A bitmap of unwanted entries among the first 1 024 of a read. It never has the first one.
+/// A bitmap of unwanted entries among the first 4 096 of a read. It never has the first one.
 ///
 /// It is a hint: a store may return these entries too, and a bookie of release 0.3 always does.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -21,9 +21,11 @@ impl Skipped {
         let mut skipped = Self::NONE;
         let Some(first) = ids.first() else { return (skipped, 0) };
         let covered = ids.partition_point(|id| id.0 - first.0 < WORDS as u64 * 64);
-        for offset in ids[..covered].windows(2).flat_map(|pair| pair[0].0 + 1 - first.0..pair[1].0 - first.0)
-        {
-            skipped.0[offset as usize / 64] |= 1 << (offset % 64);
+        let last = (ids[covered - 1].0 - first.0) as usize;
+        skipped.0[..last / 64].fill(u64::MAX);
+        skipped.0[last / 64] = (1 << (last % 64)) - 1;
+        for offset in ids[..covered].iter().map(|id| id.0 - first.0) {
+            skipped.0[offset as usize / 64] &= !(1 << (offset % 64));
         }
         (skipped, covered)
     }
@@ -31,14 +33,15 @@ impl Skipped {
     /// The first wanted id above `after`, in a read from `first`.
     #[must_use]
     pub fn next_wanted(&self, first: EntryId, after: EntryId) -> EntryId {
-        let is_skipped = |offset: u64| {
-            self.0.get((offset / 64) as usize).is_some_and(|word| word >> (offset % 64) & 1 == 1)
-        };
-        let mut id = after.next();
-        while is_skipped(id.0 - first.0) {
-            id = id.next();
+        let mut offset = after.next().0 - first.0;
+        while let Some(word) = self.0.get((offset / 64) as usize) {
+            let skipped = (word >> (offset % 64)).trailing_ones();
+            offset += u64::from(skipped);
+            if skipped == 0 || !offset.is_multiple_of(64) {
+                break;
+            }
         }
-        id
+        EntryId(first.0 + offset)
     }
 
     /// How many of these ids are a valid answer to a read: they ascend from `first`, and lack no wanted one.
@@ -83,12 +86,12 @@ mod tests {
         for _ in 0..200 {
             let spread = 1 + rng.below(100);
             let ids: Vec<_> =
-                (7..3000).filter(|id| *id == 7 || rng.below(spread) == 0).map(EntryId).collect();
+                (7..6000).filter(|id| *id == 7 || rng.below(spread) == 0).map(EntryId).collect();
             let (skipped, covered) = Skipped::between(&ids);
             let skipped = Skipped::decode(&skipped.encode());
             let wanted = std::iter::successors(Some(ids[0]), |id| Some(skipped.next_wanted(ids[0], *id)));
             assert!(wanted.take(covered).eq(ids[..covered].iter().copied()));
-            assert!(ids.get(covered).is_none_or(|id| id.0 >= 7 + 1024));
+            assert!(ids.get(covered).is_none_or(|id| id.0 >= 7 + 4096));
         }
     }
 

@@ -533,6 +533,14 @@ impl Segment {
         if let Some(block) = cache.get((self.row.id, blocks[0].offset)) {
             return Ok(vec![block]);
         }
+        let (count, len) = self.adjacent(blocks, bytes_max)?;
+        let mut bytes = vec![0; len];
+        self.file(lock_free)?.read_exact_at(&mut bytes, blocks[0].offset)?;
+        Ok(cut(&bytes.into(), &blocks[..count]).collect())
+    }
+
+    /// How many of the first blocks one disk read can cover, and the length of that read.
+    fn adjacent(&self, blocks: &[Block], bytes_max: usize) -> Result<(usize, usize), ReadFailure> {
         let start = blocks[0].offset;
         let mut len = blocks[0].len;
         let mut count = 1;
@@ -549,12 +557,16 @@ impl Segment {
         if start.checked_add(len).is_none_or(|end| end > body) {
             return Err(Corrupt);
         }
-        let mut bytes = vec![0; len as usize];
-        self.file(lock_free)?.read_exact_at(&mut bytes, start)?;
-        let bytes = Bytes::from(bytes);
-        let cut = |b: &Block| bytes.slice((b.offset - start) as usize..(b.offset - start + b.len) as usize);
-        Ok(blocks[..count].iter().map(cut).collect())
+        Ok((count, len as usize))
     }
+}
+
+/// Splits the bytes that were read at the first block's offset.
+fn cut(bytes: &Bytes, blocks: &[Block]) -> impl Iterator<Item = Bytes> {
+    blocks.iter().map(|block| {
+        let start = (block.offset - blocks[0].offset) as usize;
+        bytes.slice(start..start + block.len as usize)
+    })
 }
 
 /// The id range of a ledger that a block may hold.

@@ -77,7 +77,7 @@ impl SegmentSet {
                 }
                 let last = run.last().min(read.last);
                 if read.skipped != Skipped::NONE {
-                    return sparse::read(segment, &footer.blocks, &Read { last, ..*read }, cache);
+                    return sparse::read(segment, &footer.blocks, &Read { last, ..*read });
                 }
                 return segment.read(&footer.blocks, ledger, first..=last, bytes_max, true, cache).ok();
             }

@@ -52,6 +52,10 @@ impl<C> Backlog<C> {
         }
     }
 
+    pub(crate) fn is_in(&self, lane: Lane, index: u64) -> bool {
+        self.lanes.get(&lane).is_some_and(|indexes| indexes.contains(index))
+    }
+
     pub(crate) fn lane_of(&self, index: u64) -> Option<Lane> {
         self.lanes.iter().find(|(_, indexes)| indexes.contains(index)).map(|(lane, _)| *lane)
     }

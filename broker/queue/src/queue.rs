@@ -227,7 +227,9 @@ impl<S: Sink> Queue<S> {
     pub fn fill(&mut self, messages: impl IntoIterator<Item = Message<S::Content>>) {
         self.backlog.make_room();
         for it in messages {
-            if self.backlog.lane_of(it.index).is_some() || self.keys.is_behind(it.index) {
+            let is_in_wanted_lane = self.wanted.is_some_and(|lane| self.backlog.is_in(lane, it.index));
+            if is_in_wanted_lane || self.backlog.lane_of(it.index).is_some() || self.keys.is_behind(it.index)
+            {
                 self.backlog.cache(it, true);
             }
         }
@@ -253,6 +255,11 @@ impl<S: Sink> Queue<S> {
     /// Removes a message that the host has lost or acknowledged.
     pub fn forget(&mut self, index: u64) {
         self.leave_lane(index);
+        self.remove(index);
+    }
+
+    /// Removes a message that is in no lane.
+    fn remove(&mut self, index: u64) {
         self.backlog.take(index);
         self.attempts.set(index, None, &mut self.changes);
         if let Some(next) = self.keys.remove(index).filter(|next| self.attempts.is_ready(*next)) {
@@ -294,6 +301,10 @@ impl<S: Sink> Queue<S> {
     pub fn settle(&mut self, index: u64, claim: Claim, outcome: Outcome) -> bool {
         let Some(mut it) = self.claimed(index, claim) else { return false };
         match outcome {
+            Outcome::Ack if it.is_held() => {
+                self.remove(index);
+                self.changes.finished.push(index);
+            }
             Outcome::Ack => self.finish(index),
             Outcome::Release(at) if it.is_held() => {
                 self.released += 1;

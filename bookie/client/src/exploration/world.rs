@@ -50,7 +50,7 @@ enum Msg {
     Fenced(usize, u32, Result<Tail, ControlError>),
     FenceEnd(usize, u32, BookieRef, Term),
     Ended(usize, u32, Result<LedgerEnd, ControlError>),
-    Read(usize, u32, BookieRef, Read),
+    Read(usize, u32, BookieRef, Box<Read>),
     HasRead(usize, u32, EntryId, ReadAnswer),
     ReadLast(usize, EntryId),
     /// A write of the ledger's metadata record, conditional on this revision and this guard.
@@ -619,7 +619,7 @@ impl World {
                         let class = ReadClass::Tail;
                         let read =
                             Read { ledger: LEDGER, first, last, bytes_max, class, skipped: Skipped::NONE };
-                        self.net.push(Msg::Read(n, slot, to, read));
+                        self.net.push(Msg::Read(n, slot, to, Box::new(read)));
                     }
                     recovery::Effect::ReadLast(id) => self.net.push(Msg::ReadLast(n, id)),
                     recovery::Effect::Add(back) => self.send_back(n, back),

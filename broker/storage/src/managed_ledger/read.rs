@@ -183,9 +183,11 @@ pub(super) fn read_at(
     if parts.iter().all(Result::is_ok) {
         return ReadOutcome::Ready(parts.into_iter().filter_map(Result::ok).collect());
     }
-    let missing = parts.iter().filter_map(|part| part.as_ref().err().map(|p| p.ledger));
+    let mut missing = Vec::from_iter(parts.iter().filter_map(|part| part.as_ref().err().map(|p| p.ledger)));
+    missing.sort_unstable();
+    missing.dedup();
     let by_ledger: HashMap<LedgerId, LedgerSource> =
-        missing.map(|ledger| (ledger, sources.of(ledger))).collect();
+        missing.into_iter().map(|ledger| (ledger, sources.of(ledger))).collect();
     let events = sources.cx.events.clone();
     let (entries, bytes) = sources.state.totals();
     let gap_max = GAP_BYTES_MAX / bytes.div_ceil(entries.max(1)).max(1);

@@ -135,7 +135,8 @@ impl LedgerSource {
         let range = IdRange { first: ids[0], last: ids[covered - 1] };
         let mut entries = self.read_skipping(range, skipped, bytes_max, ReadClass::CatchUp).await?;
         let returned = entries.len();
-        entries.retain(|read| ids.binary_search(&read.position.entry).is_ok());
+        let mut wanted = ids.iter().peekable();
+        entries.retain(|read| wanted.next_if_eq(&&read.position.entry).is_some());
         if entries.len() < returned {
             // Slices would keep the other entries in memory.
             entries
