@@ -482,7 +482,7 @@ impl World {
                 self.with_recoverer(n, |state, out| state.on_tail(slot, result, out));
             }
             Msg::Read(n, slot, to, read) => {
-                let answer = self.store_of(&to).read(&to, read);
+                let answer = self.store_of(&to).read(&to, *read);
                 self.net.push(Msg::HasRead(n, slot, read.first, answer));
             }
             Msg::HasRead(n, slot, first, answer) => {
