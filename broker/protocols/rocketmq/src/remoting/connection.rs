@@ -22,6 +22,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -159,7 +160,15 @@ impl Connection<'_> {
             }
             let has_room = self.output.len() < UNSENT_BYTES_MAX;
             let may_read = self.has_room() && charging.is_none();
-            let reserve_max = self.arriving.0.saturating_sub(self.input.bytes.len()).max(LARGE_BYTES);
+            let missing = self.arriving.0.saturating_sub(self.input.bytes.len());
+            // A large frame gets its buffer at once, and no read goes far beyond what was charged.
+            let reserve_max = if self.arriving.1.is_some() {
+                self.input.bytes.reserve(missing);
+                missing
+            } else {
+                LARGE_BYTES
+            };
+            let mut socket = (&mut reader).take(missing.max(LARGE_BYTES) as u64);
             let has_output = !self.output.is_flushed();
             let write = poll_fn(|task| self.output.poll_write(task, &mut writer, usize::MAX));
             tokio::select! {
@@ -181,7 +190,7 @@ impl Connection<'_> {
                 Some((notice, charge)) = notices.recv(), if has_room => self.send(notice, charge),
                 Some(check) = checks.recv(), if has_room => self.send(transactions::check_request(context, *check), None),
                 Some(charge) = async { Some(charging.as_mut()?.await) } => (self.arriving.1, charging) = (Some(charge), None),
-                read = partial.read(self.arriving.0, self.input.read(&mut reader, reserve_max)), if may_read => {
+                read = partial.read(self.arriving.0, self.input.read(&mut socket, reserve_max)), if may_read => {
                     let Ok(Ok(1..)) = read else { break };
                 }
             }
