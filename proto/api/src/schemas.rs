@@ -18,13 +18,19 @@ pub struct SchemaUpload {
 }
 
 /// One version of a schema.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default, rename_all = "camelCase")] // an import reads it from Pulsar, which may omit fields
-#[schemars(!default)]
+// An import reads it from Pulsar, which may omit the fields that have defaults here.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct SchemaInfo {
+    #[serde(default)]
+    #[schemars(!default)]
     pub data: String,
+    #[serde(default)]
+    #[schemars(!default)]
     pub properties: BTreeMap<String, String>,
     /// Milliseconds since 1970.
+    #[serde(default)]
+    #[schemars(!default)]
     pub timestamp: u64,
     #[serde(rename = "type")]
     pub kind: Option<String>,
@@ -32,8 +38,7 @@ pub struct SchemaInfo {
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default, rename_all = "camelCase")]
-#[schemars(!default)]
+#[serde(rename_all = "camelCase")]
 pub struct SchemaList {
     pub get_schema_responses: Vec<SchemaInfo>,
 }

@@ -209,5 +209,6 @@ mod tests {
         assert_eq!(list.get_schema_responses[0].version, 3);
         let unset: SchemaList = parse_without_nulls(Value::Null).unwrap();
         assert!(unset.get_schema_responses.is_empty());
+        assert!(parse_without_nulls::<SchemaList>(json!({ "renamed": [] })).is_err());
     }
 }
