@@ -1,11 +1,17 @@
 //! The time abstraction. State machines take the time as an argument, and the code that drives them takes a
 //! [`Clock`]. Only this file reads the system clocks.
 
+use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A monotonic timestamp: the time since the clock was created.
 pub type Mono = Duration;
+
+/// The CPU time that this thread has used.
+pub(crate) fn thread_cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
 
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {

@@ -10,7 +10,7 @@
 //! | [`disk`] | the file system trait, with real and simulated implementations |
 //! | [`metadata`] | the metadata store trait, with etcd, redb and in-memory implementations |
 //! | [`museum`] | injected bugs, which tests switch on to show that they are caught |
-//! | [`tasks`] | named tasks and threads, phased shutdown |
+//! | [`tasks`], `task_profile` | named tasks and threads, phased shutdown; the CPU time of each task |
 //! | [`low_priority`] | a low-priority thread pool for work that no acknowledgement waits for |
 //! | [`tenant_pool`], [`keyed_lock`] | expensive work on tenants' input, in turns; a lock for each name |
 //! | [`watermark`], [`budget`], [`retry`] | monotonic progress markers, byte budgets, backoff |
@@ -60,6 +60,7 @@ pub mod ports;
 pub mod retry;
 pub mod rng;
 pub mod spoken;
+mod task_profile;
 pub mod tasks;
 pub mod tenant_pool;
 pub mod text;

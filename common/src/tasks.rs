@@ -111,7 +111,7 @@ impl TaskGroup {
     fn spawn_boxed(&self, name: Cow<'static, str>, on_failure: OnFailure, task: BoxFuture<'static, ()>) {
         let task = match &self.inner.scheduler {
             Some(scheduler) => scheduler.clone().wrap(&name, task),
-            None => task,
+            None => crate::task_profile::wrap(&name, task),
         };
         let registration = self.register(name, on_failure);
         let _detached = tokio::spawn(task.map(move |()| drop(registration)));

@@ -8,10 +8,10 @@
 //! Password hashes have their own turns and their own thread, at normal priority. So a login never waits for a schema,
 //! and a change of a password waits for no login of its tenant.
 
+use crate::clock::thread_cpu_time;
 use crate::keyed_lock::{KeyedGuard, KeyedLock};
 use crate::low_priority::{LowPriorityPool, Stopped};
 use crate::names::TenantName;
-use rustix::time::{ClockId, clock_gettime};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -141,10 +141,6 @@ impl Turn {
 pub struct CpuBudget {
     until: Option<Duration>,
     is_spent: Cell<bool>,
-}
-
-fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 impl CpuBudget {
