@@ -21,6 +21,8 @@ pub struct Config {
     pub shards: u16,
     /// Whether `shards` applies only to a new store, so that an existing one keeps its number.
     pub keeps_shards: bool,
+    /// Whether `write_cache` and `ballast` follow from the number of shards, and so shrink with it.
+    pub has_derived_sizes: bool,
     /// Whether a store with fewer shards gets the missing ones, instead of being refused. Release 0.3 cannot open it afterwards.
     pub may_add_shards: bool,
     /// Additional data directories, for the shards after the first. Their number and order are fixed when the
@@ -130,6 +132,9 @@ pub struct Config {
 pub struct ConfigError(String);
 
 impl Config {
+    /// The default write cache and ballast of one shard, in bytes.
+    pub const SHARD_BYTES: u64 = 64 << 20;
+
     /// Defaults for a store in `data_dir`.
     #[must_use]
     pub fn new(id: geminga_common::ids::BookieId, data_dir: PathBuf, cluster: &str) -> Self {
@@ -139,6 +144,7 @@ impl Config {
             cluster: cluster.to_owned(),
             shards: 1,
             keeps_shards: false,
+            has_derived_sizes: false,
             may_add_shards: false,
             more_data_dirs: Vec::new(),
             journal_dirs: Vec::new(),
@@ -149,7 +155,7 @@ impl Config {
             batch_age: Duration::from_millis(1),
             large_add_bytes: geminga_bookie_client::lanes::LARGE_ADD_BYTES,
             bulk_files: true,
-            write_cache: 64 << 20,
+            write_cache: Self::SHARD_BYTES as usize,
             flush_interval: Duration::from_secs(60),
             block_bytes: 128 << 10,
             block_cache: 8 << 20,
@@ -161,7 +167,7 @@ impl Config {
             watermarks: crate::Watermarks::default(),
             recovery_reserve: 256 << 20,
             cursor_reserve: 64 << 20,
-            ballast: 64 << 20,
+            ballast: Self::SHARD_BYTES,
             punch_bytes: 1 << 20,
             punch_rate: 100,
             shrink_bytes: 8 << 20,
@@ -202,6 +208,10 @@ impl Config {
         self.may_add_shards = level >= Level::ADDED_SHARDS;
         if self.keeps_shards && !self.may_add_shards {
             self.shards = self.shards_min();
+            if self.has_derived_sizes {
+                self.write_cache = self.write_cache.min(Self::SHARD_BYTES as usize);
+                self.ballast = self.ballast.min(Self::SHARD_BYTES);
+            }
         }
     }
 

@@ -16,6 +16,12 @@ from .releases import RELEASES, Release
 
 GROUPS = [list(group) for _, group in groupby(RELEASES, key=lambda release: release.ports)]
 
+# With 0, an existing store keeps its shards, and a new one has one shard until the cluster level is raised.
+CHANGED_DEFAULTS = {
+    "arguments": ("geminga bookie --shards default 1", "geminga bookie --shards default 0"),
+    "defaults": ("bookie.store.shards = 1", "bookie.store.shards = 0"),
+}
+
 
 def name_of(releases: list[Release]) -> str:
     return "+".join(map(str, releases))
@@ -61,7 +67,11 @@ def test_aliases(binary: str) -> None:
 
 
 def test_arguments_and_defaults(binary: str) -> None:
-    assert_kept(RELEASES[1:], {"arguments": set(command_line.arguments(binary)), "defaults": set(command_line.defaults(binary))})
+    seen = {"arguments": set(command_line.arguments(binary)), "defaults": set(command_line.defaults(binary))}
+    for name, (old, new) in CHANGED_DEFAULTS.items():
+        assert new in seen[name]
+        seen[name].add(old)
+    assert_kept(RELEASES[1:], seen)
 
 
 def test_error_codes() -> None:

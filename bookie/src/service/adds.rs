@@ -71,8 +71,7 @@ fn share(shared: &Shared<impl Backend>, streams: u32) -> Result<Permit, Status> 
     let adds = &shared.adds;
     let least = SHARE_MIN.min(config.add_stream_bytes);
     let left = config.add_bytes.saturating_sub(adds.used());
-    let of_client = (left / 8).min(config.add_stream_bytes);
-    let share = adds.try_take((of_client / u64::from(streams.max(1))).max(least));
+    let share = adds.try_take((left / 8 / u64::from(streams.max(1))).clamp(least, config.add_stream_bytes));
     let none = || refused(Code::OUT_OF_MEMORY_BUDGET, "no memory budget is left for another add stream");
     share.or_else(|| adds.try_take(least)).ok_or_else(none)
 }

@@ -44,8 +44,8 @@ use tonic::{Request, Response, Status, Streaming};
 /// Settings of the gRPC service.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Budget for unanswered adds across all streams, in bytes. Default 256 MiB. Each stream gets an eighth
-    /// of the remaining budget as its fixed limit (credit) when it opens. An additional 256 KiB per possible
+    /// Budget for unanswered adds across all streams, in bytes. Default 256 MiB. The streams of a client divide an eighth
+    /// of the remaining budget into their fixed limits (credit) when they open. An additional 256 KiB per possible
     /// stream is reserved, so that every stream gets some credit.
     pub add_bytes: u64,
     /// Maximum bytes of unanswered adds on one add stream. Default 16 MiB.
@@ -54,7 +54,8 @@ pub struct Config {
     pub read_stream_bytes: u64,
     /// Maximum size of one read response, in bytes, unless a single entry is larger. Default 1 MiB.
     pub read_bytes_max: usize,
-    /// Maximum number of open add and read streams. Default 1024. Each client opens up to four.
+    /// Maximum number of open add and read streams. Default 2048. A client opens up to three for reads, and one on each
+    /// connection for adds.
     pub streams: usize,
     /// Maximum number of concurrent control calls (all except adds and reads). Default 256.
     pub control_calls: usize,
@@ -71,7 +72,7 @@ impl Config {
             add_stream_bytes: 16 << 20,
             read_stream_bytes: 16 << 20,
             read_bytes_max: 1 << 20,
-            streams: 1024,
+            streams: 2048,
             control_calls: 256,
             message_bytes_max: store.entry_bytes_max + (1 << 20),
         }

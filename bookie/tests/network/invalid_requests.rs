@@ -134,7 +134,7 @@ async fn protocol_violation_closes_only_the_offending_stream() {
 #[tokio::test]
 async fn the_streams_of_one_client_divide_its_credit() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start_with(dir.path(), |c| c.add_stream_bytes = 4 << 20).await;
+    let server = Server::start_with(dir.path(), |c| c.add_bytes = 32 << 20).await;
     let mut answers = open(&server, vec![first(Hello { add_streams: 4, ..hello() })]).await.unwrap();
     assert_eq!(answers.message().await.unwrap().unwrap().welcome.unwrap().credit_bytes, 1 << 20);
     drop(answers);

@@ -11,6 +11,8 @@ use geminga_common::ids::{BookieId, Incarnation};
 use geminga_proto::bookie::bookie_client::BookieClient;
 use geminga_proto::bookie::{AddAnswers, AddRequest, Hello, Welcome, add_request};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -20,16 +22,28 @@ pub(super) struct Adds {
     window: Window<AddDone>,
     bookie: BookieId,
     health: Arc<Health>,
+    /// The bytes that all streams to the bookie have queued and in flight.
+    total: Arc<AtomicUsize>,
+    /// This stream's part of `total`.
+    counted: usize,
     /// The value last passed to [`Health::set_backlogged`].
     backlogged: bool,
 }
 
 impl Adds {
-    pub(super) fn new(limits: Limits, bookie: BookieId, health: Arc<Health>) -> Self {
-        Self { window: Window::new(limits), bookie, health, backlogged: false }
+    pub(super) fn new(
+        limits: Limits,
+        bookie: BookieId,
+        health: Arc<Health>,
+        total: Arc<AtomicUsize>,
+    ) -> Self {
+        Self { window: Window::new(limits), bookie, health, total, counted: 0, backlogged: false }
     }
 
     fn report_backlog(&mut self) {
+        let before = std::mem::replace(&mut self.counted, self.window.used());
+        // The addition wraps around if the stream has less than before.
+        self.window.elsewhere = self.total.fetch_add(self.counted.wrapping_sub(before), Relaxed) - before;
         if self.backlogged != self.window.is_backlogged() {
             self.backlogged = !self.backlogged;
             self.health.set_backlogged(&self.bookie, self.backlogged);
@@ -47,6 +61,7 @@ impl Adds {
         if !reachable {
             return Some((done, Err(crate::rpc::AddError::Unknown("bookie cannot be reached"))));
         }
+        self.window.elsewhere = self.total.load(Relaxed) - self.counted;
         let refused = self.window.offer(to, add, done, Instant::now()).err();
         self.report_backlog();
         refused

@@ -7,7 +7,7 @@
 //! - The adds of a ledger are sent in the order in which they were queued. Small adds may overtake the large ones
 //!   of other ledgers. An add's number is its position in the stream.
 //! - Bytes in flight never exceed the credit, except for a single larger add.
-//! - Bytes queued and in flight never exceed the window, except for a single larger add.
+//! - Bytes queued and in flight never exceed the window, except for a single larger add. The streams to one bookie share it.
 //! - An add that timed out keeps its credit until the bookie answers or the stream ends, because the bookie
 //!   still holds its bytes.
 //!
@@ -77,6 +77,8 @@ pub(crate) struct Window<D> {
     /// Sequence number of the first add in `flight`.
     first: u64,
     credit: usize,
+    /// The bytes that the other streams to the bookie have queued and in flight.
+    pub(crate) elsewhere: usize,
     /// No add times out before this time.
     extended_to: Option<Instant>,
     /// Whether the deadline was extended for a stall of this process since the bookie last made progress.
@@ -95,6 +97,7 @@ impl<D> Window<D> {
             flight_bytes: 0,
             first: 0,
             credit: 0,
+            elsewhere: 0,
             extended_to: None,
             stall_excused: false,
         }
@@ -110,7 +113,7 @@ impl<D> Window<D> {
         now: Instant,
     ) -> Result<(), Answer<D>> {
         let bytes = wire_size(&add);
-        let used = self.queued_bytes + self.flight_bytes;
+        let used = self.used() + self.elsewhere;
         if used > 0 && used + bytes > self.limits.window {
             return Err((done, Err(AddError::Unknown("the add queue for this bookie is full"))));
         }
@@ -211,9 +214,15 @@ impl<D> Window<D> {
         move |due| extended_to.map_or(due, |extended| extended.clamp(due, due + most))
     }
 
-    /// Whether more than [`BACKLOG_BYTES`] are queued and in flight.
+    /// The bytes that are queued and in flight.
+    pub(crate) fn used(&self) -> usize {
+        self.queued_bytes + self.flight_bytes
+    }
+
+    /// Whether more than [`BACKLOG_BYTES`] wait for the bookie. An empty stream never says so, because it would not notice
+    /// the end.
     pub(crate) fn is_backlogged(&self) -> bool {
-        self.queued_bytes + self.flight_bytes > BACKLOG_BYTES
+        self.used() > 0 && self.used() + self.elsewhere > BACKLOG_BYTES
     }
 
     pub(crate) fn deadline(&self) -> Duration {

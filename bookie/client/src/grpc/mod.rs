@@ -281,8 +281,9 @@ impl GrpcBookies {
                 window: config.window_bytes,
                 deadline: config.add_deadline,
             };
+            let total = Arc::default();
             let start_adds = |_| {
-                let adds = Adds::new(limits, id.clone(), self.health.clone());
+                let adds = Adds::new(limits, id.clone(), self.health.clone(), Arc::clone(&total));
                 BookieStream::start(&self.shared, Endpoint::new(id), adds)
             };
             Arc::new(BookieConnections {

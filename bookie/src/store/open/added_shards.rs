@@ -58,8 +58,9 @@ fn create_manifest(disk: &dyn Disk, place: &ShardPaths) -> io::Result<()> {
     let path = place.data_dir.join("manifest.redb");
     match disk.remove(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        removed => removed.and_then(|()| disk.sync_dir(&place.data_dir))?,
+        removed => removed?,
     }
+    disk.sync_dir(&place.data_dir)?;
     match Manifest::open(disk, &path) {
         Ok(_) => disk.sync_dir(&place.data_dir),
         Err(ManifestError::Io(error)) => Err(error),

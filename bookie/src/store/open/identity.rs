@@ -6,6 +6,7 @@
 //!   at a time. A crash thus leaves a copy at most one start behind; a larger gap means a rollback.
 
 use super::misplaced_directories::{check_blank, check_directories};
+use super::paths::is_data;
 use super::{OpenError, Opening, ShardPaths};
 use crate::format::identity::{Format, FormatError, Identity, PLAIN_VERSION};
 use crate::injected_bugs::{InjectedBug, active};
@@ -35,14 +36,10 @@ impl Opening<'_> {
     pub(super) fn format(&self) -> Result<Format, OpenError> {
         let config = self.config;
         let Some(bytes) = read_file(self.disk, &config.data_dir.join("FORMAT"))? else {
-            // `FORMAT` is missing. Refuse to create a new store if a manifest, segment or journal file
-            // exists, because an interrupted creation leaves none of those.
+            // `FORMAT` is missing. A new store must not replace one that has data.
             for place in &self.shard_paths {
                 for dir in [&place.data_dir, &place.data_dir.join("segments"), &place.journal_dir] {
-                    let data = |name: &String| {
-                        name == "manifest.redb" || name.ends_with(".seg") || name.ends_with(".jnl")
-                    };
-                    if self.disk.list(dir)?.iter().any(data) {
+                    if self.disk.list(dir)?.iter().any(|name| is_data(name)) {
                         return Err(OpenError::Format);
                     }
                 }

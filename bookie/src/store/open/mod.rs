@@ -78,12 +78,19 @@ pub(crate) fn open_all(
             return Err(OpenError::layout(&format));
         }
         // A view does not count as a start, which could hide a rollback of the volume.
-        match open_for(Purpose::View, config.clone(), disk.clone(), clock.clone()) {
-            Ok((stores, lost)) if lost.is_empty() => added_shards::add(&config, &stores)?,
-            Ok(_) | Err(OpenError::Lost(_)) => {
+        let view = open_for(Purpose::View, config.clone(), disk.clone(), clock.clone());
+        let added = view.and_then(|(stores, lost)| match lost.is_empty() {
+            true => added_shards::add(&config, &stores),
+            false => Err(OpenError::Lost(Losses(lost))),
+        });
+        match added {
+            Err(OpenError::Lost(_)) => {
                 tracing::warn!("no shards are added while data is missing; restart after the repair");
             }
-            Err(error) => return Err(error),
+            Err(OpenError::Disk(error)) if is_full(&error) => {
+                tracing::warn!("no shards are added while the disk is full; restart when it has room");
+            }
+            other => other?,
         }
     }
     Ok(open_for(Purpose::Serve, config, disk, clock)?.0)

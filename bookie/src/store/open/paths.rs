@@ -54,16 +54,29 @@ pub fn stored_shards(disk: &dyn Disk, data_dir: &Path) -> Option<u16> {
     Some(stored_format(disk, data_dir).ok()??.shards.count())
 }
 
-/// The shards of the existing store, or of a new one. Without `FORMAT`, a manifest still shows where the first shard is.
+/// Whether a shard has left data in `dir`.
+fn has_data(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    for dir in [dir, &dir.join("segments"), &dir.join("journal")] {
+        if names(disk, dir)?.iter().any(|name| is_data(name)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a file is a manifest, a segment or a journal. An interrupted creation of a store leaves none of those.
+pub(super) fn is_data(name: &str) -> bool {
+    name == "manifest.redb" || name.ends_with(".seg") || name.ends_with(".jnl")
+}
+
+/// The shards of the existing store, or of a new one. Without `FORMAT`, other files still show where the first shard is.
 pub(crate) fn shard_map(config: &Config, disk: &dyn Disk) -> io::Result<ShardMap> {
     if let Some(format) = stored_format(disk, &config.data_dir)? {
         return Ok(format.shards);
     }
-    let has_manifest =
-        |dir: &Path| io::Result::Ok(names(disk, dir)?.iter().any(|name| name == "manifest.redb"));
-    Ok(ShardMap::new(if has_manifest(&config.data_dir)? {
+    Ok(ShardMap::new(if has_data(disk, &config.data_dir)? {
         1
-    } else if has_manifest(&config.data_dir.join("shard-0"))? {
+    } else if has_data(disk, &config.data_dir.join("shard-0"))? {
         config.shards.max(2)
     } else {
         config.shards

@@ -67,6 +67,18 @@ fn added_shards_take_only_new_ledgers() {
 }
 
 #[test]
+fn a_full_disk_postpones_added_shards() {
+    let disk = SimDisk::new();
+    let config = Config { ballast: 1 << 20, may_add_shards: true, ..test_values::config(true) };
+    drop(open(&disk, config.clone()).unwrap());
+    for (capacity, shards) in [(Some(disk.used()), 1), (None, 2)] {
+        disk.capacity(capacity);
+        drop(open(&disk, Config { shards: 2, ..config.clone() }).unwrap());
+        assert_eq!(crate::stored_shards(&disk, Path::new("/d")), Some(shards));
+    }
+}
+
+#[test]
 fn a_format_file_from_before_added_shards_is_refused() {
     let disk = SimDisk::new();
     drop(open(&disk, test_values::config(true)).unwrap());
@@ -82,12 +94,14 @@ fn a_format_file_from_before_added_shards_is_refused() {
 
 #[test]
 fn a_store_without_its_format_file_is_found_with_any_number_of_shards() {
-    for (created, wanted) in [(1, 4), (4, 1)] {
+    for (created, wanted, manifest) in [(1, 4, None), (4, 1, None), (1, 4, Some("/d/manifest.redb"))] {
         let disk = SimDisk::new();
-        drop(open(&disk, Config { shards: created, ..test_values::config(true) }).unwrap());
-        disk.remove(Path::new("/d/FORMAT")).unwrap();
-        let opened =
-            open(&disk, Config { shards: wanted, keeps_shards: true, ..test_values::config(true) }).map(drop);
+        let config = |shards| Config { shards, journal_dirs: Vec::new(), ..test_values::config(true) };
+        drop(open(&disk, config(created)).unwrap());
+        for file in manifest.into_iter().chain(["/d/FORMAT"]) {
+            disk.remove(Path::new(file)).unwrap();
+        }
+        let opened = open(&disk, Config { keeps_shards: true, ..config(wanted) }).map(drop);
         assert!(matches!(opened, Err(OpenError::Format)), "{opened:?}");
     }
 }

@@ -40,6 +40,18 @@ fn filled(limits: Limits, count: u64, now: Instant) -> Window<u64> {
 }
 
 #[test]
+fn the_bytes_of_other_streams_count_against_the_limits() {
+    let now = Instant::now();
+    let mut window = Window::new(limits(512 << 10, 2 * BACKLOG_BYTES));
+    window.elsewhere = 2 * BACKLOG_BYTES;
+    assert!(window.offer(Incarnation(1), add(1), 0, now).is_err());
+    assert!(!window.is_backlogged());
+    window.elsewhere = BACKLOG_BYTES;
+    window.offer(Incarnation(1), add(1), 0, now).unwrap();
+    assert!(window.is_backlogged());
+}
+
+#[test]
 fn a_small_add_overtakes_queued_large_ones_and_these_still_time_out() {
     let start = Instant::now();
     let mut window = Window::new(limits(512 << 10, 1 << 30));

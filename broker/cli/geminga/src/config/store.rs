@@ -53,7 +53,7 @@ pub(crate) struct Settings {
     /// effect with `journal_dirs`.
     bulk_files: bool,
     /// Size of the write cache, 4 KiB to 1 TiB. It is flushed to disk when half full. Writes wait while it is
-    /// full. The shards divide it between them. If `shards` is 0, the default is that much for each.
+    /// full. The shards divide it between them. Unless `shards` or `disk_reserve` is set, the default is that much for each.
     pub(crate) write_cache: ByteSize,
     /// Maximum time that an entry stays in the write cache, in milliseconds, 10 to 3600000.
     flush_ms: u64,
@@ -74,8 +74,8 @@ pub(crate) struct Settings {
     /// shard's data directory. Fixed when the store is created.
     journal_dirs: Vec<PathBuf>,
     /// Disk space reserved so that deletion still works on a full disk, at most 1 TiB. With 0, a full disk
-    /// may block deletions. The size of one journal file per shard is reserved in addition. If `shards` is 0,
-    /// the default is that much for each shard.
+    /// may block deletions. The size of one journal file per shard is reserved in addition. Unless `shards` or `write_cache`
+    /// is set, the default is that much for each shard.
     disk_reserve: ByteSize,
     /// Free space above which the `disk_*_percent` limits are ignored. 0 always applies them. The standalone
     /// default is not 0 because a developer's disk is often nearly full of other data.
@@ -92,6 +92,8 @@ pub(crate) struct Settings {
     /// The number of shards that applies if `shards` is 0.
     #[serde(skip)]
     derived_shards: u16,
+    #[serde(skip)]
+    has_derived_sizes: bool,
 }
 
 impl Default for Settings {
@@ -115,6 +117,7 @@ impl Default for Settings {
             disk_stop_percent: 97,
             scrub_days: 14,
             derived_shards: 1,
+            has_derived_sizes: false,
         }
     }
 }
@@ -131,12 +134,14 @@ impl Settings {
         if self.shards != 0 {
             return;
         }
-        self.derived_shards = geminga_bookie::stored_shards(&RealDisk, dir).unwrap_or(machine.shards());
-        for (key, size) in [("write_cache", &mut self.write_cache), ("disk_reserve", &mut self.disk_reserve)]
-        {
-            if !is_set(key) {
-                size.0 *= u64::from(self.derived_shards);
-            }
+        self.has_derived_sizes = !is_set("write_cache") && !is_set("disk_reserve");
+        if self.has_derived_sizes {
+            self.derived_shards = geminga_bookie::stored_shards(&RealDisk, dir).unwrap_or(machine.shards());
+            self.write_cache.0 *= u64::from(self.derived_shards);
+            self.disk_reserve.0 *= u64::from(self.derived_shards);
+        } else {
+            let room = self.write_cache.0.min(self.disk_reserve.0) / geminga_bookie::Config::SHARD_BYTES;
+            self.derived_shards = room.clamp(1, machine.shards().into()) as u16;
         }
     }
 
@@ -183,6 +188,7 @@ impl Settings {
         config.more_data_dirs = absolute(&self.more_data_dirs)?;
         config.journal_dirs = absolute(&self.journal_dirs)?;
         config.keeps_shards = self.shards == 0;
+        config.has_derived_sizes = self.has_derived_sizes;
         config.shards =
             if config.keeps_shards { self.derived_shards.max(config.shards_min()) } else { self.shards };
         config.ballast = self.disk_reserve.0;
@@ -226,19 +232,27 @@ mod tests {
     #[test]
     fn the_shards_of_a_new_store_follow_the_machine_and_the_level() {
         let fitted = |mut settings: Settings, cores, memory, level| {
-            settings
-                .fit_shards(Path::new("/nowhere"), Machine { cores, memory }, |key| key == "disk_reserve");
+            let is_set = settings.write_cache != Settings::default().write_cache;
+            settings.fit_shards(Path::new("/nowhere"), Machine { cores, memory }, |_| is_set);
             let mut config = settings.config("/d".into(), "c", 5 << 20).unwrap();
             config.apply_level(geminga_common::metadata::cluster_level::Level(level));
             (config.shards, config.write_cache >> 20, config.ballast >> 20)
         };
         assert_eq!(fitted(Settings::default(), 2, None, 8), (1, 64, 64));
-        assert_eq!(fitted(Settings::default(), 16, None, 8), (4, 256, 64));
+        assert_eq!(fitted(Settings::default(), 16, None, 8), (4, 256, 256));
+        let sized = |mib: u64| Settings {
+            write_cache: ByteSize(mib << 20),
+            disk_reserve: ByteSize(1 << 30),
+            ..Settings::default()
+        };
+        assert_eq!(fitted(sized(16), 64, None, 8), (1, 16, 1024));
+        assert_eq!(fitted(sized(128), 64, None, 8), (2, 128, 1024));
+        assert_eq!(fitted(sized(128), 64, None, 7), (1, 128, 1024));
         assert_eq!(fitted(Settings::default(), 128, None, 8).0, 16);
         assert_eq!(fitted(Settings::default(), 16, Some(1 << 30), 8).0, 2);
         assert_eq!(
-            fitted(Settings::default(), 16, None, 7).0,
-            1,
+            fitted(Settings::default(), 16, None, 7),
+            (1, 64, 64),
             "release 0.3 must open it with the same settings"
         );
         assert_eq!(fitted(Settings { shards: 3, ..Settings::default() }, 16, None, 7), (3, 64, 64));
