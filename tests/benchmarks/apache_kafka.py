@@ -1,6 +1,5 @@
 """Starts and stops Apache Kafka: the broker and the controller in one JVM, on loopback."""
 
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -8,7 +7,7 @@ from pathlib import Path
 from harness import tools
 from harness.ports import free_port
 
-from .service import Service, await_log_line
+from .service import Service, running
 
 # The defaults of Kafka's start scripts.
 JVM_OPTIONS = [
@@ -33,10 +32,9 @@ transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
-
-# The default of each topic's flush.messages: sync before every acknowledgement, as Geminga does.
-log.flush.interval.messages=1
 """
+# The default of each topic's flush.messages: sync before every acknowledgement, as Geminga does.
+SYNC = "log.flush.interval.messages=1\n"
 # The name and the password of the super user.
 ADMIN = "admin"
 SECURITY = f"""
@@ -59,19 +57,15 @@ def java(options: list[str] = SHORT_RUN_OPTIONS, classes: str = "") -> list[str]
 
 
 @contextmanager
-def standalone(directory: Path, options: list[str] = SHORT_RUN_OPTIONS, secure: bool = False) -> Iterator[Service]:
+def standalone(directory: Path, options: list[str] = SHORT_RUN_OPTIONS, secure: bool = False, syncs: bool = True) -> Iterator[Service]:
     """With `secure`, clients log in with SCRAM, and ACLs apply."""
     port, config, log = free_port(), directory / "server.properties", directory / "kafka.log"
     protocol, security = ("SASL_PLAINTEXT", SECURITY) if secure else ("PLAINTEXT", "")
-    config.write_text(SETTINGS.format(protocol=protocol, port=port, controller_port=free_port(), directory=directory) + security)
+    settings = SETTINGS.format(protocol=protocol, port=port, controller_port=free_port(), directory=directory)
+    config.write_text(settings + (SYNC if syncs else "") + security)
     users = ["--add-scram", f"SCRAM-SHA-256=[name={ADMIN},password={ADMIN}]"] if secure else []
     storage = ["--cluster-id", "Z2VtaW5nYS10ZXN0cy0wMQ", "--config", str(config), *users]
     tools.output(*java(), "kafka.tools.StorageTool", "format", *storage)
     command = [*java(options), "kafka.Kafka", str(config)]
-    with log.open("wb") as output, subprocess.Popen(command, cwd=directory, stdout=output, stderr=output) as process:
-        try:
-            await_log_line(process, log, "Kafka Server started")
-            yield Service(f"kafka://127.0.0.1:{port}", "", [process.pid])
-        finally:
-            process.kill()
-            process.wait()
+    with running(command, log, "Kafka Server started") as pid:
+        yield Service(f"kafka://127.0.0.1:{port}", "", [pid])

@@ -76,6 +76,17 @@ def table(pair: list[Contender], target_key: str, target: float) -> str:
     return "\n".join([*rows, row("All", "peak resident memory, MB", ours, theirs)])
 
 
+def rates_and_latencies(pair: list[Contender], workloads: dict[str, Flags]) -> str:
+    """A table without targets."""
+    rows = [header(pair)]
+    for workload, flags in workloads.items():
+        for key in ("p50_ms", "p99_ms") if "rate" in flags else ("per_cpu_second", "per_second"):
+            ours, theirs = ([sample[key] for sample in contender.samples[workload]] for contender in pair)
+            rows.append(row(workload, METRICS[key], ours, theirs))
+    ours, theirs = ([contender.service.peak_resident_mb()] for contender in pair)
+    return "\n".join([*rows, row("All", "peak resident memory, MB", ours, theirs)])
+
+
 def main(protocol: str, description: str, full: Plan, compare: Callable[[Path, Plan, Path], str]) -> None:
     """`compare` gets the binary, the plan and an empty directory, and returns the report."""
     parser = argparse.ArgumentParser(

@@ -1,12 +1,14 @@
 """Compares Geminga's Kafka port with Apache Kafka on this machine, and prints a Markdown table.
 
-Both are single nodes that sync before every acknowledgement and keep all data. The client is franz-go: idempotent, with
-acks=all, without compression, and with batches of at most 128 KiB. "Batched" means a linger of 1 ms and 10 000 messages in
-flight; otherwise there is no linger and 1 000 are in flight. The servers alternate, after a warm-up with every workload.
+Both are single nodes that sync before every acknowledgement and keep all data. A second table compares with Kafka's default
+settings, which do not sync. The client is franz-go: idempotent, with acks=all, without compression, and with batches of at
+most 128 KiB. "Batched" means a linger of 1 ms and 10 000 messages in flight; otherwise there is no linger and 1 000 are in
+flight. The servers alternate, after a warm-up with every workload.
 A missed target does not fail the command. Needs Linux, Go, a JDK 17 or newer with Maven, and 20 GB free in TMPDIR.
 """
 
 import sys
+import tempfile
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -32,17 +34,18 @@ WORKLOADS: dict[str, Flags] = {
     "1 KiB batched, with a share group": {"batch": True, "share": True, "messages": 300_000},
     "100 B without linger, with a share group": {"share": True, "size": 100, "messages": 500_000},
 }
+UNSYNCED_WORKLOADS = {name: WORKLOADS[name] for name in ("1 000/s over 100 partitions", "1 KiB batched", "100 B without linger")}
 
 
-def warm_up(contender: Contender, passes: int) -> None:
+def warm_up(contender: Contender, workloads: dict[str, Flags], passes: int) -> None:
     print(f"{contender.name}: warm-up", file=sys.stderr)
-    for flags in [*WORKLOADS.values()] * passes:
+    for flags in [*workloads.values()] * passes:
         contender.run(flags | {"rate": WARM_UP_RATE} if "rate" in flags else flags)
 
 
-def table(pair: list[Contender]) -> str:
+def table(pair: list[Contender], workloads: dict[str, Flags]) -> str:
     rows = [header(pair)]
-    for workload, flags in WORKLOADS.items():
+    for workload, flags in workloads.items():
         for key in ("p50_ms", "p99_ms", "per_cpu_second") if "rate" in flags else ("per_cpu_second", "per_second"):
             ours, theirs = ([sample[key] for sample in contender.samples[workload]] for contender in pair)
             ratio = median(ours) / median(theirs)
@@ -72,19 +75,25 @@ def mirror_speed(binary: Path, source: Contender, directory: Path) -> str:
     return f"A mirror copied {megabytes:.0f} MB of one partition from Kafka at {speed:.0f} MB/s ({target_text})."
 
 
+def side_by_side(binary: Path, plan: Plan, root: Path, syncs: bool) -> str:
+    workloads = WORKLOADS if syncs else UNSYNCED_WORKLOADS
+    with (
+        tempfile.TemporaryDirectory(dir=root) as directory,
+        geminga.standalone(binary, Path(directory), protocol="kafka") as ours,
+        apache_kafka.standalone(Path(directory), apache_kafka.JVM_OPTIONS, syncs=syncs) as theirs,
+    ):
+        pair = [Contender("Geminga", ours, plan), Contender("Kafka" if syncs else "Kafka without sync", theirs, plan)]
+        warm_up(pair[1], workloads, 1 if plan is SMOKE else JVM_WARM_UP_PASSES)
+        warm_up(pair[0], workloads, 1)
+        alternate(pair, workloads, plan.rounds)
+        return table(pair, workloads) + (f"\n\n{mirror_speed(binary, pair[1], Path(directory, 'mirror'))}" if syncs else "")
+
+
 def compare(binary: Path, plan: Plan, root: Path) -> str:
     java = tools.output(tools.java(), "--version").split()[1]
     tools.go_program("load")
-    with (
-        geminga.standalone(binary, root, protocol="kafka") as ours,
-        apache_kafka.standalone(root, apache_kafka.JVM_OPTIONS) as theirs,
-    ):
-        pair = [Contender("Geminga", ours, plan), Contender("Kafka", theirs, plan)]
-        warm_up(pair[1], 1 if plan is SMOKE else JVM_WARM_UP_PASSES)
-        warm_up(pair[0], 1)
-        alternate(pair, WORKLOADS, plan.rounds)
-        method = f"Apache Kafka {tools.KAFKA_VERSION} with `flush.messages=1` on Java {java}. Medians of {plan.rounds} rounds"
-        return f"{method}; CPU time is the server's.\n\n{table(pair)}\n\n{mirror_speed(binary, pair[1], root / 'mirror')}"
+    method = f"Apache Kafka {tools.KAFKA_VERSION} on Java {java}. Medians of {plan.rounds} rounds; CPU time is the server's."
+    return "\n\n".join([method, *(side_by_side(binary, plan, root, syncs) for syncs in (True, False))])
 
 
 if __name__ == "__main__":

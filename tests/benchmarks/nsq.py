@@ -11,7 +11,7 @@ from pathlib import Path
 from harness import tools
 
 from . import geminga, nsqd
-from .comparison import METRICS, Contender, Flags, alternate, header, main, row
+from .comparison import Contender, Flags, alternate, main, rates_and_latencies
 from .plan import SHORT, Plan
 
 PLAN = replace(SHORT, rounds=3, seconds=2, latency_seconds=2, disk_gb=8)
@@ -31,13 +31,8 @@ def compare(binary: Path, plan: Plan, root: Path) -> str:
         for contender in pair:
             contender.run({"subscriptions": 1})
         alternate(pair, WORKLOADS, plan.rounds)
-        rows = [f"nsqd {nsqd.VERSION}. Medians of {plan.rounds} rounds; CPU time is the server's.\n", header(pair)]
-        for workload, flags in WORKLOADS.items():
-            for key in ("p50_ms", "p99_ms") if "rate" in flags else ("per_cpu_second", "per_second"):
-                ours, theirs = ([sample[key] for sample in contender.samples[workload]] for contender in pair)
-                rows.append(row(workload, METRICS[key], ours, theirs))
-        rows.append(row("All", "peak resident memory, MB", [server.peak_resident_mb()], [reference.peak_resident_mb()]))
-        return "\n".join(rows)
+        method = f"nsqd {nsqd.VERSION}. Medians of {plan.rounds} rounds; CPU time is the server's."
+        return f"{method}\n\n{rates_and_latencies(pair, WORKLOADS)}"
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,7 +10,7 @@ from pathlib import Path
 from harness import tools
 from harness.ports import free_port
 
-from .service import Service, await_log_line
+from .service import Service, running
 
 VERSION = "1.3.0"
 PROGRAMS = ["nsqd", "nsq_stat", "nsq_tail", "to_nsq"]
@@ -33,9 +32,5 @@ def standalone(directory: Path, *flags: str, port: int = 0, http_port: int = 0) 
     tcp, http, log = f"127.0.0.1:{port or free_port()}", f"127.0.0.1:{http_port or free_port()}", directory / "nsqd.log"
     addresses = [f"--tcp-address={tcp}", f"--http-address={http}", "--https-address=127.0.0.1:0", "--broadcast-address=127.0.0.1"]
     command = [program("nsqd"), f"--data-path={directory}", *addresses, *flags]
-    with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
-        try:
-            await_log_line(process, log, "TCP: listening")
-            yield Service(f"nsq://{tcp}", f"http://{http}", [process.pid])
-        finally:
-            process.kill()
+    with running(command, log, "TCP: listening") as pid:
+        yield Service(f"nsq://{tcp}", f"http://{http}", [pid])

@@ -5,7 +5,9 @@ import ssl
 import subprocess
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -27,6 +29,18 @@ def await_log_line(process: subprocess.Popen[bytes], log: Path, text: str) -> No
         return text in log.read_text()
 
     wait_until(is_ready, f"{log.stem} starts", 120)
+
+
+@contextmanager
+def running(command: list[str], log: Path, ready_text: str) -> Iterator[int]:
+    """Yields the process id of a server that is ready, and kills it afterwards."""
+    with log.open("wb") as output, subprocess.Popen(command, cwd=log.parent, stdout=output, stderr=output) as process:
+        try:
+            await_log_line(process, log, ready_text)
+            yield process.pid
+        finally:
+            process.kill()
+            process.wait()
 
 
 @dataclass(frozen=True)

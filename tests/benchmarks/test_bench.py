@@ -141,6 +141,7 @@ def test_failover_benchmark(binary: str) -> None:
     [
         *(pytest.param(name, marks=[pytest.mark.full, pytest.mark.feature(name)]) for name in ("mqtt", "amqp", "nsq")),
         *(pytest.param(name, marks=[pytest.mark.long, pytest.mark.feature(name)]) for name in ("kafka", "rocketmq")),
+        *(pytest.param(name, marks=pytest.mark.long) for name in ("nats", "limit", "cores")),
         pytest.param("cliffs", marks=[pytest.mark.full, pytest.mark.feature("kafka")]),
     ],
 )

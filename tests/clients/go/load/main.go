@@ -1,4 +1,4 @@
-// Command load runs one workload through Pulsar's Go client, franz-go, amqp091-go or go-nsq and prints one line of JSON.
+// Command load runs one workload through Pulsar's Go client, franz-go, amqp091-go, go-nsq or nats.go and prints one line of JSON.
 // A failed send, or a delivery that is missing, repeated or of the wrong size, fails the run.
 package main
 
@@ -41,6 +41,7 @@ func connect(o *options) pulsar.Client {
 	logger := logrus.New()
 	logger.SetLevel(logrus.ErrorLevel)
 	settings := pulsar.ClientOptions{URL: o.url, TLSTrustCertsFilePath: o.caFile, Logger: log.NewLoggerWithLogrus(logger)}
+	settings.MaxConnectionsPerBroker = o.connections
 	if o.tokenFile != "" {
 		settings.Authentication = pulsar.NewAuthenticationTokenFromFile(o.tokenFile)
 	}
@@ -126,6 +127,8 @@ func main() {
 		run = runAMQP
 	} else if o.isNSQ() {
 		run = runNSQ
+	} else if o.isNATS() {
+		run = runNATS
 	} else if o.isFile() {
 		run = runFloor
 	}

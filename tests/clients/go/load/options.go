@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-const help = `Runs one workload through Pulsar's Go client, franz-go, amqp091-go or go-nsq and prints one line of JSON.
+const help = `Runs one workload through Pulsar's Go client, franz-go, amqp091-go, go-nsq or nats.go and prints one line of JSON.
 
   load -batch -pids 123                           1 KiB batched, as fast as possible
   load -size 100                                  100 B unbatched, as fast as possible
@@ -22,6 +22,7 @@ const help = `Runs one workload through Pulsar's Go client, franz-go, amqp091-go
   load -url amqp://127.0.0.1:5672                 AMQP: a quorum queue, deleted at the end unless -mode is fill
   load -url amqp://127.0.0.1:5672 -priorities 10  AMQP: a classic queue, and messages with each priority in turn
   load -url nsq://127.0.0.1:4150 -batch           NSQ: MPUB commands of 100 messages
+  load -url nats://127.0.0.1:4222                 NATS: a stream of JetStream, deleted at the end
   load -url file:///var/tmp -rate 1000            no server: synced writes to a file in this directory
 
 Rates count deliveries, or receipts if there are no consumers. Rates and CPU times exclude the
@@ -32,7 +33,7 @@ creation of producers and consumers. Latency is counted from the intended send t
 type options struct {
 	url, mode, topic, caFile, tokenFile                                     string
 	size, messages, topics, subscriptions, consumers, keys, slowest, heapMB int
-	priorities                                                              int
+	priorities, connections                                                 int
 	seconds, rate                                                           float64
 	batch, share, wait                                                      bool
 	pids                                                                    []int
@@ -51,6 +52,7 @@ func parseOptions() *options {
 	flag.Float64Var(&o.rate, "rate", 0, "messages per second over all topics; also reports latency (default: as fast as possible)")
 	flag.BoolVar(&o.batch, "batch", false, "batch up to 1 ms, 1000 messages or 128 KiB; the window is 10000 messages instead of 1000")
 	flag.IntVar(&o.topics, "topics", 1, "topics to publish to in turn")
+	flag.IntVar(&o.connections, "connections", 1, "connections to each Pulsar broker")
 	flag.IntVar(&o.subscriptions, "subscriptions", 0, "subscriptions of the topic (default 1 for fill and drain)")
 	flag.IntVar(&o.consumers, "consumers", 1, "consumers per subscription")
 	flag.IntVar(&o.keys, "keys", 0, "distinct message keys; makes the subscriptions Key_Shared instead of Shared")
@@ -111,6 +113,10 @@ func (o *options) validate() {
 		fail("an AMQP URL takes no -batch, -topics, -consumers or -keys, and at most one subscription")
 	case o.isNSQ() && (o.mode != "publish" || o.batch && o.rate > 0 || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
 		fail("an NSQ URL takes no -mode, -batch with -rate, -topics, -consumers or -keys, and at most one subscription")
+	case o.isNATS() && (o.batch || o.topics > 1 || o.subscriptions > 0 || o.keys > 0):
+		fail("a NATS URL takes no -mode, -batch, -topics, -subscriptions or -keys")
+	case o.connections < 1 || o.connections > 1 && !strings.HasPrefix(o.url, "pulsar"):
+		fail("-connections needs a Pulsar URL, and is at least 1")
 	case o.isFile() && (o.rate <= 0 || o.size > blockSize || o.batch || o.topics > 1 || o.subscriptions > 0):
 		fail("a file URL needs -rate and a -size of at most %d, and takes no -mode, -batch, -topics or -subscriptions", blockSize)
 	}
@@ -130,6 +136,10 @@ func (o *options) isAMQP() bool {
 
 func (o *options) isNSQ() bool {
 	return strings.HasPrefix(o.url, nsqScheme)
+}
+
+func (o *options) isNATS() bool {
+	return strings.HasPrefix(o.url, natsScheme)
 }
 
 // window returns the limit of messages without a receipt.
