@@ -11,7 +11,7 @@ from harness.names import TOPICS, payloads
 from harness.server import Server
 from harness.waiting import TIMEOUT_S
 
-from .client import Connections, Http, NsqError
+from .client import Connections, Http, NsqError, batch, command
 
 
 def producers(answer: Any) -> list[str]:
@@ -44,6 +44,21 @@ def test_a_partitioned_topic(stable_cluster: Cluster, connect: Connections, http
     assert [name for name in http.get("/topics")["topics"] if topic in name] == [topic]
     http.post("/topic/delete", topic=topic)
     assert consumer.until_closed() == [b"E_SUB_FAILED"] and topic not in http.get("/topics")["topics"]
+
+
+def test_pipelined_publishes_share_entries_in_order(stable_cluster: Cluster, connect: Connections, topic: str) -> None:
+    producer, bodies, topics = connect(), payloads(1200), [topic, f"{topic}-other"]
+    commands = [
+        command(f"MPUB {name}", batch(body)) if body == bodies[first + 50] else command(f"PUB {name}", body)
+        for first in range(0, len(bodies), 100)
+        for name in topics
+        for body in bodies[first : first + 100]
+    ]
+    producer.write(b"".join(commands))
+    producer.expect_ok(len(commands))
+    for name in topics:
+        assert stable_cluster.rest(BROKERS[0], "GET", f"/admin/v2/{TOPICS}/{name}/internalStats")["numberOfEntries"] < 600
+        assert connect().subscribe(name, ready=2500).take(len(bodies)) == bodies
 
 
 def test_a_channel_is_a_subscription_with_metrics(stable_cluster: Cluster, connect: Connections, topic: str) -> None:

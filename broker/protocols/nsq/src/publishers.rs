@@ -3,8 +3,9 @@
 use crate::context::Context;
 use crate::names::Name;
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_gateway::{GatewayError, Message, PublishOptions, Published, Publisher, Session};
+use geminga_broker_gateway::{GatewayError, Message, PublishOptions, Publisher, Session};
 use geminga_broker_rules::Client;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,16 +14,18 @@ use std::time::Duration;
 const OPEN_MAX: usize = 1024;
 
 /// Completes when the messages are durable.
-pub(crate) type Stored = BoxFuture<'static, Result<Published, GatewayError>>;
+pub(crate) type Stored = BoxFuture<'static, Result<(), GatewayError>>;
 
 pub(crate) struct Publishers<'a> {
     cx: Context<'a>,
     open: HashMap<Name, Publisher>,
+    /// The topic whose publisher may hold messages back.
+    unflushed: Option<Name>,
 }
 
 impl<'a> Publishers<'a> {
     pub(crate) fn new(cx: Context<'a>) -> Self {
-        Self { cx, open: HashMap::new() }
+        Self { cx, open: HashMap::new(), unflushed: None }
     }
 
     /// Whether a publish to this topic closes the publisher of another. Order holds only within a publisher, so
@@ -31,9 +34,25 @@ impl<'a> Publishers<'a> {
         self.open.len() >= OPEN_MAX && !self.open.contains_key(topic)
     }
 
-    /// See [`Publisher::may_combine`].
-    pub(crate) fn may_combine(&self, topic: &Name) -> bool {
-        self.open.get(topic).is_some_and(Publisher::may_combine)
+    /// Queues a message behind the earlier ones, possibly in their entry. `None` if the topic has no publisher yet.
+    pub(crate) fn send(&mut self, topic: &Name, payload: &Bytes) -> Option<Stored> {
+        if self.unflushed.as_ref() != Some(topic) {
+            self.flush();
+            self.unflushed = Some(topic.clone());
+        }
+        let sent = self
+            .open
+            .get(topic)?
+            .send(vec![Message { payload: payload.clone(), ..Message::default() }], None);
+        self.cx.shared.metrics.received.inc();
+        Some(Box::pin(sent.map_ok(drop)))
+    }
+
+    /// Must follow the last [`Self::send`] of the commands that arrived together.
+    pub(crate) fn flush(&mut self) {
+        if let Some(publisher) = self.unflushed.take().and_then(|topic| self.open.get(&topic)) {
+            publisher.flush();
+        }
     }
 
     pub(crate) fn close(&mut self, topic: &Name) {
@@ -59,7 +78,7 @@ impl<'a> Publishers<'a> {
         let message = |payload| Message { payload, deliver_at_ms, ..Message::default() };
         let messages: Vec<_> = bodies.into_iter().map(message).collect();
         cx.shared.metrics.received.inc_by(messages.len() as u64);
-        Ok(Box::pin(publisher.publish(&messages, PublishOptions::default())))
+        Ok(Box::pin(publisher.publish(&messages, PublishOptions::default()).map_ok(drop)))
     }
 
     async fn add(

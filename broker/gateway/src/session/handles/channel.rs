@@ -3,6 +3,7 @@
 use crate::error::{GatewayError, Result};
 use crate::link::{Command, Creation, LeaseRequest, Notice, Open, Request, Response, Role};
 use crate::session::Session;
+use crate::types::Published;
 use futures::FutureExt as _;
 use geminga_broker_rpc::{self as rpc, Client, Key, Requests, Room, RouteError, Window};
 use geminga_broker_rules::TopicError;
@@ -158,6 +159,12 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn is_waiting(&self) -> bool {
         self.answer.is_empty()
+    }
+
+    /// The answer to a publish.
+    pub(super) async fn published(self) -> Result<Published> {
+        let Response::Published(published) = self.await? else { return Err(GatewayError::not_ready()) };
+        Ok(published)
     }
 }
 

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `topic` | the entry point, and administration |
 //! | `publisher`, `consumer` | publishing; long polls and requests by receipt |
+//! | `burst` | pipelined sends that share an entry |
 //! | `reader` | reads by index, without leases |
 //! | `receiver` | a stream of messages, made of long polls |
 //! | `mover` | takes delayed messages out of their topic when they are due |
 //! | `partitions` | a handle's authorization, and its channels |
 //! | `channel` | requests to one partition, repeated across moves |
 
+mod burst;
 mod channel;
 mod consumer;
 mod mover;

@@ -1,22 +1,37 @@
 //! Publishes to all partitions of a topic.
 
+use super::burst::Burst;
 use super::channel::Call;
 use super::partitions::{Access, Handle};
 use crate::entry::Entry;
 use crate::error::{GatewayError, Result};
-use crate::link::{Request, Response};
+use crate::link::Request;
 use crate::types::{Message, PublishOptions, Published};
 use geminga_broker_auth::Resource;
 use geminga_common::error::Code;
 use geminga_proto::murmur::key_hash;
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// An entry may exceed `max_message_size` by this much, so that a body of exactly that size fits.
 const METADATA_ALLOWANCE: usize = 1024;
+/// The most bytes of sends that share an entry. The retry of one message reads all of them.
+const BURST_BYTES_MAX: usize = 64 << 10;
+
+struct State {
+    handle: Handle,
+    /// At most one for each partition.
+    bursts: Mutex<Vec<Burst>>,
+}
 
 /// A producer on each partition that it has published to.
-pub struct Publisher(pub(super) Handle);
+pub struct Publisher(Arc<State>);
 
 impl Publisher {
+    pub(super) fn new(handle: Handle) -> Self {
+        Self(Arc::new(State { handle, bursts: Mutex::default() }))
+    }
+
     /// Queues messages as one entry, so that all or none are stored. The future ends when the entry is durable.
     ///
     /// A partition stores entries in the order of the calls. After a crash it may store an entry twice, unless that
@@ -26,28 +41,75 @@ impl Publisher {
         messages: &[Message],
         options: PublishOptions,
     ) -> impl Future<Output = Result<Published>> + Send + Sync + use<> {
-        let call = self.queue(messages, options);
-        async {
-            let Response::Published(published) = call?.await? else { return Err(GatewayError::not_ready()) };
-            Ok(published)
+        self.flush();
+        let call = self.0.queue(messages, options);
+        async { call?.published().await }
+    }
+
+    /// Like [`Self::publish`], but pipelined sends may share an entry. The future gives the index of the first message.
+    ///
+    /// The entry is queued by [`Self::flush`], or once the future of its first send is polled and the task has yielded. So
+    /// the futures must be dropped together or not at all.
+    pub fn send(
+        &self,
+        messages: Vec<Message>,
+        partition: Option<u32>,
+    ) -> impl Future<Output = Result<u64>> + Send + use<> {
+        let mut bursts = self.0.bursts.lock();
+        let earlier = bursts.iter().position(|it| it.partition == partition);
+        let at = earlier.filter(|at| bursts[*at].has_room_for(&messages)).unwrap_or_else(|| {
+            earlier.into_iter().for_each(|at| self.0.close(bursts.swap_remove(at)));
+            bursts.push(Burst::new(partition, self.0.burst_bytes_max()));
+            bursts.len() - 1
+        });
+        let place = bursts[at].add(messages);
+        if bursts[at].is_full() {
+            self.0.close(bursts.swap_remove(at));
         }
+        let state = place.is_first().then(|| self.0.clone());
+        async {
+            if let Some(state) = state.filter(|it| !it.bursts.lock().is_empty()) {
+                tokio::task::yield_now().await;
+                state.flush();
+            }
+            place.stored().await
+        }
+    }
+
+    /// Queues the sends that wait for others to join them.
+    pub fn flush(&self) {
+        self.0.flush();
     }
 
     /// The current number of partitions, at least 1.
     pub fn partitions(&self) -> Result<u32> {
-        Ok(self.0.authorized()?.count())
+        Ok(self.0.handle.authorized()?.count())
+    }
+}
+
+impl State {
+    /// A topic's own size limit applies to a whole entry, so sends do not share one there.
+    fn burst_bytes_max(&self) -> usize {
+        let Access { session, resource, .. } = &self.handle.access;
+        match resource {
+            Resource::Topic(topic) if session.message_size_max(topic).is_none() => {
+                BURST_BYTES_MAX.min(session.core.config().max_message() / 8)
+            }
+            _ => 0,
+        }
     }
 
-    /// Whether independent messages may share an entry. They must keep separate attempt counts, and a topic's own
-    /// size limit applies to the whole entry.
-    #[must_use]
-    pub fn may_combine(&self) -> bool {
-        let Access { session, resource, .. } = &self.0.access;
-        matches!(resource, Resource::Topic(topic) if session.message_size_max(topic).is_none())
+    fn flush(&self) {
+        self.bursts.lock().drain(..).for_each(|burst| self.close(burst));
+    }
+
+    fn close(&self, burst: Burst) {
+        let options = PublishOptions { partition: burst.partition, ..PublishOptions::default() };
+        burst.close(|messages| self.queue(messages, options));
     }
 
     fn queue(&self, messages: &[Message], options: PublishOptions) -> Result<Call> {
-        let core = &self.0.access.session.core;
+        let core = &self.handle.access.session.core;
         let entry = Entry::new(messages, options, core.clock().wall_ms())?;
         let bytes = entry.bytes.len();
         let limit = core.config().max_message();
@@ -56,7 +118,7 @@ impl Publisher {
         if let Some(reason) = refusal.or_else(|| core.size_limits().refusal(bytes)) {
             return Err(GatewayError::TooLarge(reason));
         }
-        let mut partitions = self.0.authorized()?;
+        let mut partitions = self.handle.authorized()?;
         let hashed = || Some(key_hash(messages.first()?.key.as_ref()?.as_bytes()));
         let index =
             options.partition.or_else(hashed).unwrap_or_else(|| partitions.next_turn()) % partitions.count();

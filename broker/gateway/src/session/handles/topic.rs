@@ -84,7 +84,7 @@ impl Topic {
     ) -> Result<Publisher> {
         let access = self.authorize(TopicOperation::Produce, None)?;
         let role = Role::Publish { keeps_unclaimed, is_mover: arrival == Arrival::Moved };
-        self.handle(client, access, role).await.map(Publisher)
+        self.handle(client, access, role).await.map(Publisher::new)
     }
 
     /// Opens a reader of an existing topic.

@@ -104,7 +104,8 @@ impl<'a> Connection<'a> {
                     _ => missed = 0,
                 },
                 stored = self.window.next() => {
-                    (0..stored?).for_each(|_| transport.out.ok());
+                    stored?;
+                    transport.out.ok();
                     self.window.answer_stored(&mut transport.out)?;
                 }
                 event = Consumer::next(self.consumer.as_deref_mut()), if may_deliver => {
@@ -142,22 +143,16 @@ impl<'a> Connection<'a> {
     ) -> Result<ControlFlow<()>, ProtocolError> {
         let mut commands = 0;
         while self.may_read(transport)
-            && let Some(mut command) = self.decoder.next(&mut transport.input.bytes)?
+            && let Some(command) = self.decoder.next(&mut transport.input.bytes)?
         {
             commands += 1;
-            if let Command::Publish(publish) = &mut command
-                && self.window.commands() >= COMBINE_FROM
-            {
-                commands += self
-                    .decoder
-                    .combine(publish, &mut transport.input.bytes, |topic| self.publishers.may_combine(topic));
-            }
             let is_identify = matches!(command, Command::Identify(_));
             self.execute(command, &mut transport.out).await?;
             if is_identify {
                 return Ok(ControlFlow::Break(()));
             }
         }
+        self.publishers.flush();
         self.consumer.iter_mut().for_each(|it| it.flush());
         let outstanding = self.consumer.as_ref().map_or(self.window.commands(), |it| it.in_flight());
         coalescing::record_answers(commands, outstanding);
@@ -217,11 +212,15 @@ impl<'a> Connection<'a> {
         }
         let code = publish.failure_code();
         let delay = publish.delay.unwrap_or_default();
-        let commands = if publish.is_batch { 1 } else { publish.bodies.len() };
         // A small message costs more than its body.
         let bytes = publish.bodies.iter().map(|body| size_of_val(body) + body.len()).sum();
-        let stored = self.publishers.publish(session, client, &publish.topic, publish.bodies, delay).await;
-        self.window.push(stored.map_err(|error| code.because(error))?, commands, bytes, code);
+        let may_combine = !publish.is_batch && delay.is_zero() && self.window.commands() >= COMBINE_FROM;
+        let stored =
+            match may_combine.then(|| self.publishers.send(&publish.topic, &publish.bodies[0])).flatten() {
+                Some(stored) => Ok(stored),
+                None => self.publishers.publish(session, client, &publish.topic, publish.bodies, delay).await,
+            };
+        self.window.push(stored.map_err(|error| code.because(error))?, bytes, code);
         Ok(())
     }
 }

@@ -11,8 +11,6 @@ const BYTES_MAX: usize = 4 << 20;
 
 struct Pending {
     stored: Stored,
-    /// The number of commands that were stored together.
-    commands: usize,
     bytes: usize,
     failure_code: Code,
 }
@@ -20,43 +18,39 @@ struct Pending {
 #[derive(Default)]
 pub(super) struct Window {
     pending: VecDeque<Pending>,
-    commands: usize,
     bytes: usize,
 }
 
 impl Window {
     pub(super) fn is_full(&self) -> bool {
-        self.commands >= PUBLISHES_MAX || self.bytes >= BYTES_MAX
+        self.pending.len() >= PUBLISHES_MAX || self.bytes >= BYTES_MAX
     }
 
     /// The number of unanswered commands.
     pub(super) fn commands(&self) -> usize {
-        self.commands
+        self.pending.len()
     }
 
-    pub(super) fn push(&mut self, stored: Stored, commands: usize, bytes: usize, failure_code: Code) {
-        self.commands += commands;
+    pub(super) fn push(&mut self, stored: Stored, bytes: usize, failure_code: Code) {
         self.bytes += bytes;
-        self.pending.push_back(Pending { stored, commands, bytes, failure_code });
+        self.pending.push_back(Pending { stored, bytes, failure_code });
     }
 
-    /// Waits for the oldest publish, or forever if there is none. Returns its number of commands. Cancel-safe.
+    /// Waits for the oldest publish, or forever if there is none. Cancel-safe.
     ///
     /// A failure forgets the later publishes, because the client would take their `OK` for the failed one's.
-    pub(super) async fn next(&mut self) -> Result<usize, ProtocolError> {
+    pub(super) async fn next(&mut self) -> Result<(), ProtocolError> {
         let Some(oldest) = self.pending.front_mut() else { return std::future::pending().await };
         let result = (&mut oldest.stored).await.map_err(|error| oldest.failure_code.because(error));
-        let commands = oldest.commands;
-        self.commands -= commands;
         self.bytes -= oldest.bytes;
         self.pending.pop_front();
-        result.map(|_| commands).inspect_err(|_| *self = Self::default())
+        result.inspect_err(|_| *self = Self::default())
     }
 
     /// Answers the publishes that are already durable.
     pub(super) fn answer_stored(&mut self, out: &mut Frames) -> Result<(), ProtocolError> {
-        while let Some(commands) = self.next().now_or_never().transpose()? {
-            (0..commands).for_each(|_| out.ok());
+        while self.next().now_or_never().transpose()?.is_some() {
+            out.ok();
         }
         Ok(())
     }
@@ -64,7 +58,8 @@ impl Window {
     /// Waits for all publishes and answers them.
     pub(super) async fn answer_all(&mut self, out: &mut Frames) -> Result<(), ProtocolError> {
         while !self.pending.is_empty() {
-            (0..self.next().await?).for_each(|_| out.ok());
+            self.next().await?;
+            out.ok();
         }
         Ok(())
     }
@@ -73,11 +68,11 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use geminga_broker_gateway::{GatewayError, Published};
+    use geminga_broker_gateway::GatewayError;
     use std::future::{pending, ready};
 
     fn stored() -> Stored {
-        Box::pin(ready(Ok(Published { partition: 0, position: None, index: 0 })))
+        Box::pin(ready(Ok(())))
     }
 
     #[test]
@@ -86,7 +81,7 @@ mod tests {
         for (second, outcome) in [(pending().boxed(), Ok(())), (failed, Err(Code::PUB_FAILED.with("")))] {
             let mut window = Window::default();
             let mut out = Frames::default();
-            [stored(), second, stored()].into_iter().for_each(|it| window.push(it, 1, 1, Code::PUB_FAILED));
+            [stored(), second, stored()].into_iter().for_each(|it| window.push(it, 1, Code::PUB_FAILED));
             assert_eq!((window.answer_stored(&mut out), window.answer_stored(&mut out)), (outcome, Ok(())));
             assert_eq!(&out.0.take()[..], b"\0\0\0\x06\0\0\0\0OK");
         }

@@ -1,19 +1,14 @@
 //! Splits the bytes of a client into commands.
 
 use super::batch::{BatchDecoder, SIZE_BYTES, peek_size};
-use super::command::{Command, Publish};
+use super::command::Command;
 use crate::error::{Code, ProtocolError};
-use crate::names::Name;
 use bytes::{Buf as _, Bytes, BytesMut};
 
 const MAGIC: &[u8; 4] = b"  V2";
 const LINE_MAX: usize = 1024;
 /// The largest body of `IDENTIFY` and `AUTH`.
 const HANDSHAKE_BODY_MAX: usize = 16 << 10;
-/// The most bytes of combined `PUB`s. The retry of one message reads all of them.
-const COMBINED_MAX: usize = 64 << 10;
-/// At least the bytes that a message takes in an entry besides its body.
-const MESSAGE_OVERHEAD: usize = 16;
 
 pub(crate) struct Decoder {
     message_max: usize,
@@ -61,35 +56,6 @@ impl Decoder {
         };
         Ok(completed.and_then(|()| self.partial.take()))
     }
-
-    /// Adds the `PUB`s to the same topic that directly follow a `PUB`, and returns their number. Any that is
-    /// incomplete or invalid is left for [`Self::next`].
-    pub(crate) fn combine(
-        &self,
-        first: &mut Publish,
-        input: &mut BytesMut,
-        is_allowed: impl Fn(&Name) -> bool,
-    ) -> usize {
-        let Publish { topic, delay: None, is_batch: false, bodies } = first else { return 0 };
-        let mut room =
-            self.message_max.min(COMBINED_MAX).saturating_sub(bodies[0].len() + 2 * MESSAGE_OVERHEAD);
-        while let Some(body) = next_body(input, topic, room).filter(|_| bodies.len() > 1 || is_allowed(topic))
-        {
-            room = room.saturating_sub(body.len() + MESSAGE_OVERHEAD);
-            input.advance(body.start);
-            bodies.push(input.split_to(body.len()).freeze());
-        }
-        bodies.len() - 1
-    }
-}
-
-/// Where the body is, if the input starts with a whole `PUB` to this topic.
-fn next_body(input: &[u8], topic: &Name, max: usize) -> Option<std::ops::Range<usize>> {
-    let rest = input.strip_prefix(b"PUB ")?.strip_prefix(topic.as_str().as_bytes())?.strip_prefix(b"\n")?;
-    let (size, rest) = rest.split_first_chunk()?;
-    let start = input.len() - rest.len();
-    let size = u32::from_be_bytes(*size) as usize;
-    (1..=max.min(rest.len())).contains(&size).then(|| start..start + size)
 }
 
 fn take_line(input: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {

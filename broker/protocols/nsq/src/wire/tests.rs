@@ -33,42 +33,6 @@ fn every_command_is_parsed() {
 }
 
 #[test]
-fn combining_changes_neither_the_commands_nor_the_errors() {
-    let mut rng = Rng::seeded(1);
-    let mut combined = 0;
-    let parts: [&[u8]; 5] = [
-        b"PUB t\n\0\0\0\x02ab",
-        b"PUB tt\n\0\0\0\x01c",
-        b"DPUB t 5\n\0\0\0\x01d",
-        b"NOP\n",
-        b"PUB t\n\0\0\0\0",
-    ];
-    for _ in 0..2000 {
-        let mut bytes = b"  V2".to_vec();
-        (0..10).for_each(|_| bytes.extend(parts[rng.below(16).saturating_sub(11) as usize]));
-        bytes.truncate(bytes.len() - rng.below(8) as usize);
-        let mut decoder = Decoder::new(100);
-        let mut input = BytesMut::from(&*bytes);
-        let mut commands = Vec::new();
-        let result = loop {
-            match decoder.next(&mut input) {
-                Ok(Some(Command::Publish(mut all))) => {
-                    combined = combined.max(decoder.combine(&mut all, &mut input, |_| true));
-                    let single = |body| {
-                        Command::Publish(Publish { topic: all.topic.clone(), bodies: vec![body], ..all })
-                    };
-                    commands.extend(all.bodies.iter().cloned().map(single));
-                }
-                Ok(Some(other)) => commands.push(other),
-                end => break end.map(|_| commands).map_err(|error| error.code),
-            }
-        };
-        assert_eq!(result, decode(&bytes));
-    }
-    assert_eq!(combined, 4, "five messages fit into 100 bytes");
-}
-
-#[test]
 fn limits_apply_before_the_body_arrives() {
     for (bytes, code) in [
         (&b"PUB t\n\0\0\0\x65"[..], Code::BAD_MESSAGE),

@@ -1,6 +1,5 @@
 //! The state that the calls of one client share.
 
-mod bursts;
 mod renewals;
 mod state;
 mod topics;

@@ -1,6 +1,5 @@
 //! The publisher and the groups that a client has open on a topic, so that calls need no set-up.
 
-use super::bursts::Bursts;
 use crate::names;
 use crate::settings::{self, CONSUME, GroupSettings, TopicSettings};
 use crate::timers::TimerWriter;
@@ -58,7 +57,6 @@ pub(crate) struct OpenTopic {
     publisher: OnceCell<Publisher>,
     /// For dead letters and committed messages.
     mover: OnceCell<Publisher>,
-    pub(crate) bursts: Bursts,
     pub(crate) timer_writer: TimerWriter,
     /// Most recently opened first.
     readers: Mutex<Vec<Arc<OpenReader>>>,
@@ -86,7 +84,6 @@ impl OpenTopic {
             remoting,
             publisher: Default::default(),
             mover: OnceCell::new(),
-            bursts: Default::default(),
             timer_writer: Default::default(),
             readers: Default::default(),
             groups: Default::default(),

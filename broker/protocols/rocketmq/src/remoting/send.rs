@@ -21,7 +21,6 @@ use std::fmt::{self, Display};
 use std::sync::Arc;
 
 const DEFAULT_QUEUES: u32 = 4;
-const BURST_BYTES_MAX: usize = 32 << 10;
 
 /// The offset message ids of a send, separated by commas.
 struct Ids(OffsetId, usize);
@@ -176,8 +175,7 @@ async fn store(caller: &Caller, topic: &OpenTopic, queue: u32, mut messages: Vec
         recall_handle,
     };
     let Some(due_ms) = messages[0].deliver_at_ms else {
-        let bytes_max = BURST_BYTES_MAX.min(caller.client.deps.core.config().max_message() / 8);
-        let published = topic.bursts.publish(topic.publisher().await?, queue, messages, bytes_max);
+        let published = topic.publisher().await?.send(messages, Some(queue));
         return Ok(stored(published.await.map_err(|error| topic.failed(error))?, None));
     };
     let mut message = messages.remove(0);
