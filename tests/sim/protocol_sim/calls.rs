@@ -19,7 +19,7 @@ pub(crate) enum Req {
         term: Term,
         from: EntryId,
     },
-    Read(Read),
+    Read(Box<Read>),
     Seal {
         ledger: LedgerId,
         last: Option<EntryId>,

@@ -247,7 +247,7 @@ fn carry_out(cx: &Cx, record: &LedgerRecord, effect: Effect, inbox: &Inbox<Happe
                 class: ReadClass::Tail,
                 skipped: Skipped::NONE,
             };
-            cx.send(&to, Req::Read(read), move |outcome| {
+            cx.send(&to, Req::Read(read.into()), move |outcome| {
                 if let Outcome::Read(answer) = outcome {
                     inbox.push(Happened::Read(slot, first, answer));
                 }
@@ -296,7 +296,7 @@ pub(crate) async fn read_run(
     let mut unasked = record.quorum.write_order(first).filter(named).count();
     while let Some(bookie) = plan.ask() {
         unasked -= 1;
-        if let Outcome::Read(answer) = cx.ask(&bookie, Req::Read(plan.request())).await
+        if let Outcome::Read(answer) = cx.ask(&bookie, Req::Read(plan.request().into())).await
             && let Some(run) = plan.on_answer(&bookie, answer)
         {
             return Ok(Some(run));

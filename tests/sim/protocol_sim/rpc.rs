@@ -82,7 +82,7 @@ impl BookieRpc for Calls {
     }
 
     fn read(&self, to: &BookieRef, read: Read) -> BoxFuture<'static, ReadAnswer> {
-        self.ask(to, Req::Read(read), |outcome| match outcome {
+        self.ask(to, Req::Read(read.into()), |outcome| match outcome {
             Outcome::Read(answer) => answer,
             _ => ReadAnswer::Unknown(UnknownReason::Unreachable),
         })

@@ -44,7 +44,7 @@ impl World {
         match req {
             Req::Read(read) => {
                 let Some(steps) = &n.steps else { return };
-                let answer = steps.read(read);
+                let answer = steps.read(*read);
                 let me = n.me.clone();
                 self.check.read(&me, &read, &answer);
                 self.reply(node, proc, call, Outcome::Read(answer));
