@@ -57,7 +57,9 @@ def java(options: list[str] = SHORT_RUN_OPTIONS, classes: str = "") -> list[str]
 
 
 @contextmanager
-def standalone(directory: Path, options: list[str] = SHORT_RUN_OPTIONS, secure: bool = False, syncs: bool = True) -> Iterator[Service]:
+def standalone(
+    directory: Path, options: list[str] = SHORT_RUN_OPTIONS, secure: bool = False, syncs: bool = True
+) -> Iterator[Service]:
     """With `secure`, clients log in with SCRAM, and ACLs apply."""
     port, config, log = free_port(), directory / "server.properties", directory / "kafka.log"
     protocol, security = ("SASL_PLAINTEXT", SECURITY) if secure else ("PLAINTEXT", "")

@@ -1,8 +1,8 @@
 """Compares a standalone server with one node of NATS JetStream on this machine, and prints Markdown tables.
 
 Geminga syncs before every receipt. NATS runs first with its defaults, which sync every two minutes, and then with
-`sync_interval: always`. Each server gets its own Go client, with 1 000 unanswered messages and no batching. The servers alternate,
-after a warm-up. Needs Linux, Go, and 8 GB free in TMPDIR.
+`sync_interval: always`. Each server gets its own Go client, with 1 000 unanswered messages and no batching. The servers
+alternate, after a warm-up. Needs Linux, Go, and 8 GB free in TMPDIR.
 """
 
 import tempfile
