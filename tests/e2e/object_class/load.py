@@ -9,6 +9,7 @@ import pulsar
 from harness.waiting import wait_until
 
 IN_FLIGHT = 200
+FOREVER_MS = 2**31 - 1
 
 
 class Load:
@@ -32,10 +33,11 @@ class Load:
         try:
             if not error:
                 wait_until(lambda: len(self.results) == self.sent, "every send has a result")
-                assert set(self.results) == {pulsar.Result.Ok}
+                assert set(self.results) == {pulsar.Result.Ok}, set(self.results)
                 wait_until(lambda: self.sent - 1 in self.received, "the last message arrives")
                 # A message may be repeated, but none may arrive before an earlier one.
-                assert list(dict.fromkeys(self.received)) == list(range(self.sent))
+                early = [(place, number) for place, number in enumerate(dict.fromkeys(self.received)) if place != number]
+                assert not early, f"(expected, received): {early}"
         finally:
             self.consumer.close()
             self.threads[1].join()
@@ -54,7 +56,8 @@ class Load:
     def consume(self) -> None:
         with suppress(pulsar.AlreadyClosed, pulsar.Interrupted):
             while True:
-                message = self.consumer.receive()
+                # Without a timeout, the client itself sometimes swaps two messages.
+                message = self.consumer.receive(FOREVER_MS)
                 self.received.append(int(message.data()))
                 self.consumer.acknowledge(message)
 

@@ -42,7 +42,8 @@ def consume_pulsar(addresses: list[str], note: Note) -> None:
     consumer = client.subscribe("from-pulsar", "check")
     note(SUBSCRIBED)
     while True:
-        note(consumer.receive().data().decode())
+        # Without a timeout, the client itself sometimes swaps two messages.
+        note(consumer.receive(2**31 - 1).data().decode())
 
 
 def text(record: Any) -> str:
