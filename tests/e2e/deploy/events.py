@@ -8,7 +8,7 @@ from e2e.partitions.scenario import await_progress
 
 from . import autoscaling, secure_releases
 from .clients import request
-from .commands import LIMIT_S, ROOT, refused, run, until
+from .commands import LIMIT_S, ROOT, eventually, refused, run, until
 from .kubernetes import CHART, PROTOCOLS, THREE_ZONES, TRIAL, WAIT, Release, is_ready
 from .load import check_delivery
 
@@ -60,7 +60,8 @@ def remove_a_bookie(release):
     # A bookie of the same name can be added again afterwards.
     for _ in range(2):
         run(*release.upgrade("--set=bookie.replicas=4", *WAIT))
-        request(f"{release.http}/admin/v2/namespaces/public/default/unload", "PUT")
+        # The answer is 503 while the balancer moves a bundle.
+        eventually(lambda: request(f"{release.http}/admin/v2/namespaces/public/default/unload", "PUT"))
         refused("which is not drained", *release.upgrade("--set=bookie.replicas=3"))
         remove = [ROOT / "deploy/helm/remove-bookies", release.name, release.namespace]
         refused("are cancelled", *remove, 2, f"--http={release.http}")
