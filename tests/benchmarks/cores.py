@@ -31,6 +31,8 @@ CLIENT: Flags = {"topic": "partition", "topics": 64, "connections": 16}
 WORKLOADS: dict[str, Flags] = {"1 KiB, batched": {"batch": True, "messages": 300_000}, "100 B, unbatched": {"size": 100}}
 PROFILING = {f"GEMINGA_{role}_LOG": "warn,geminga_common::task_profile=trace" for role in ("BROKER", "BOOKIE")}
 TASK_LINE = re.compile(r'a task has ended task="(.*)" cpu_us=(\d+)')
+# The address or topic at the end of a task's name.
+INSTANCE = re.compile(r" \S*[\d/].*")
 # These threads run tasks. The names of all others show their job.
 WORKERS = re.compile("tokio-.*")
 
@@ -64,7 +66,7 @@ def stop_and_measure(nodes: Cluster, name: str) -> dict[str, list[float]]:
             shares[f"thread `{title.rstrip('-0123456789')}`"].append(nanoseconds / 1e9 / total)
     nodes.terminate(name)
     for title, microseconds in TASK_LINE.findall(nodes.log(name)):
-        shares[f"task `{title}`"].append(int(microseconds) / 1e6 / total)
+        shares[f"task `{INSTANCE.sub('', title)}`"].append(int(microseconds) / 1e6 / total)
     if not any(kind.startswith("task") for kind in shares):
         raise RuntimeError(f"{name} has logged no task")
     return shares
