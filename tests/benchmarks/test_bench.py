@@ -141,7 +141,10 @@ def test_failover_benchmark(binary: str) -> None:
     [
         *(pytest.param(name, marks=[pytest.mark.full, pytest.mark.feature(name)]) for name in ("mqtt", "amqp", "nsq")),
         *(pytest.param(name, marks=[pytest.mark.long, pytest.mark.feature(name)]) for name in ("kafka", "rocketmq")),
-        *(pytest.param(name, marks=pytest.mark.long) for name in ("nats", "limit", "cores")),
+        "nats",
+        "cores",
+        # The release build of the bare loop takes minutes.
+        pytest.param("limit", marks=pytest.mark.long),
         pytest.param("cliffs", marks=[pytest.mark.full, pytest.mark.feature("kafka")]),
     ],
 )
