@@ -95,7 +95,7 @@ impl Core {
             inbox.marker_at = Some(self.store.clock.mono());
         }
         if inbox.queued() > 0 || inbox.marker_at.is_some() {
-            self.work.notify_one();
+            inbox.wake_one();
         }
     }
 

@@ -7,6 +7,8 @@ use crate::Config;
 use crate::shard::Op;
 use geminga_bookie_client::lanes::{Lane, Lanes, Ticket};
 use geminga_common::clock::Mono;
+use parking_lot::Condvar;
+use std::sync::Arc;
 
 #[derive(Default)]
 struct LaneState {
@@ -21,7 +23,8 @@ struct LaneState {
 pub(super) struct Inbox {
     ops: Lanes<Op>,
     lanes: [LaneState; 2],
-    pub(super) sleeping: usize,
+    /// The sleeping journal threads. The last one is woken first, because its memory is still in a core's cache.
+    pub(super) sleeping: Vec<Arc<Condvar>>,
     /// A journal thread was woken and has not looked at the queue yet, so no other needs to be.
     pub(super) waking: bool,
     /// The write cache or the journal is full: wait for a flush or a new journal file.
@@ -34,6 +37,11 @@ pub(super) struct Inbox {
 impl Inbox {
     pub(super) fn queued(&self) -> usize {
         self.ops.len()
+    }
+
+    /// Wakes a journal thread, and returns whether one was asleep.
+    pub(super) fn wake_one(&mut self) -> bool {
+        self.sleeping.pop().inspect(|wakeup| _ = wakeup.notify_one()).is_some()
     }
 
     pub(super) fn bytes(&self) -> usize {

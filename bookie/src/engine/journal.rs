@@ -9,7 +9,8 @@ use geminga_bookie_client::rpc::AddError;
 use geminga_common::clock::Mono;
 use geminga_common::disk::{AlignedBuf, IoBuffer};
 use geminga_common::error::Code;
-use parking_lot::MutexGuard;
+use parking_lot::{Condvar, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay between the last response and the idle marker: an extra journal write which records that all earlier
@@ -37,8 +38,8 @@ impl Core {
     }
 
     fn wake_if_ready(&self, inbox: &mut Inbox, now: Mono) {
-        if inbox.sleeping > 0 && !inbox.waking && inbox.ready(&self.store.config, now).is_some() {
-            inbox.waking = self.work.notify_one();
+        if !inbox.sleeping.is_empty() && !inbox.waking && inbox.ready(&self.store.config, now).is_some() {
+            inbox.waking = inbox.wake_one();
         }
     }
 
@@ -62,6 +63,7 @@ impl Core {
     pub(super) fn journal_loop(&self) {
         let mut buf = AlignedBuf::zeroed(IoBuffer::SMALL);
         let mut tickets = Vec::new();
+        let wakeup = Arc::new(Condvar::new());
         let mut inbox = self.inbox.lock();
         loop {
             // Without a lane, this thread writes the idle marker or records that were left over.
@@ -78,7 +80,7 @@ impl Core {
                 if inbox.claimed() == 0 && inbox.marker_at.is_some_and(|at| at <= now) {
                     break None;
                 }
-                self.sleep(&mut inbox, now);
+                self.sleep(&mut inbox, &wakeup, now);
             };
             inbox.claim(lane.unwrap_or(Lane::Small));
             MutexGuard::unlocked(&mut inbox, || self.turn(lane, &mut buf, &mut tickets));
@@ -86,21 +88,21 @@ impl Core {
         }
     }
 
-    fn sleep(&self, inbox: &mut MutexGuard<'_, Inbox>, now: Mono) {
+    fn sleep(&self, inbox: &mut MutexGuard<'_, Inbox>, wakeup: &Arc<Condvar>, now: Mono) {
         let due = inbox.next_due(&self.store.config);
         let marker = inbox.marker_at.filter(|_| inbox.claimed() == 0 && !inbox.marker_watched);
         let until = due.or(marker).map(|at| at.saturating_sub(now));
-        inbox.sleeping += 1;
+        inbox.sleeping.push(wakeup.clone());
         match until {
             Some(wait) => {
                 let watching = due.is_none();
                 inbox.marker_watched |= watching;
-                self.work.wait_for(inbox, wait.max(Duration::from_micros(20)));
+                wakeup.wait_for(inbox, wait.max(Duration::from_micros(20)));
                 inbox.marker_watched &= !watching;
             }
-            None => self.work.wait(inbox),
+            None => wakeup.wait(inbox),
         }
-        inbox.sleeping -= 1;
+        inbox.sleeping.retain(|other| !Arc::ptr_eq(other, wakeup));
         inbox.waking = false;
     }
 

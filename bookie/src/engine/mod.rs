@@ -98,7 +98,6 @@ impl SharedStatus {
 struct Core {
     store: Store,
     inbox: Mutex<Inbox>,
-    work: Condvar,
     background: Mutex<Background>,
     flusher: Condvar,
     preparer: Condvar,
@@ -533,7 +532,6 @@ impl Core {
             low_priority,
             scrubbing: AtomicBool::new(false),
             inbox: Mutex::default(),
-            work: Condvar::new(),
             background: Mutex::default(),
             flusher: Condvar::new(),
             preparer: Condvar::new(),

@@ -55,7 +55,7 @@ impl Core {
         let waiting = {
             let mut inbox = self.inbox.lock();
             inbox.stop = true;
-            self.work.notify_all();
+            while inbox.wake_one() {}
             inbox.take_all()
         };
         waiting.into_iter().for_each(|op| answer(op.refuse(AddError::Unknown("shut down"))));
