@@ -13,7 +13,7 @@ mod tests;
 use crate::format::journal::{self as format, BATCH_HEADER, Owner, Record};
 use crate::format::segment::{Block, Footer, Layout, Run};
 use crate::segments::SegmentRow;
-use crate::shard::{Batch, FlushPlan, cache};
+use crate::shard::{Batch, FlushPlan};
 use geminga_common::disk::{ALIGN, AlignedBuf, Disk, DiskFile, OpenMode};
 use geminga_common::ids::{EntryId, LedgerId};
 use parking_lot::{Mutex, RwLock};
@@ -98,7 +98,7 @@ impl BulkFile {
         let mut placed = self.placed.lock().clone();
         placed.retain(|it| {
             let at = plan.ledgers.binary_search_by_key(&it.ledger, |(ledger, ..)| *ledger).ok();
-            let entry = at.and_then(|at| cache::find(plan.ledgers[at].2.as_ref()?, it.id));
+            let entry = at.and_then(|at| plan.ledgers[at].2.as_ref()?.get(it.id));
             entry.is_some_and(|entry| entry.crc == it.crc)
         });
         placed.sort_by_key(|it| (it.ledger, it.id));

@@ -8,7 +8,6 @@ use crate::shard::{FlushPlan, cost};
 use geminga_bookie_client::entry::Entry;
 use geminga_common::disk::{DirectAppend, Disk};
 use geminga_common::ids::{EntryId, LedgerId};
-use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
@@ -134,14 +133,12 @@ pub(crate) fn flush(
     let mut short = Writer::new(disk, dir, config, id + 1, true, pause);
     for (ledger, _, entries) in &plan.ledgers {
         let Some(entries) = entries else { continue };
-        let is_left = |entry: &&Entry| elsewhere.iter().all(|it| it.run_of(*ledger, entry.id).is_none());
-        let entries: Cow<'_, [Entry]> = match elsewhere {
-            [] => entries[..].into(),
-            _ => entries.iter().filter(is_left).cloned().collect(),
-        };
-        let bytes: usize = entries.iter().map(cost).sum();
+        let is_elsewhere = |entry: &Entry| elsewhere.iter().any(|it| it.run_of(*ledger, entry.id).is_some());
+        let left = entries.chunks_from(EntryId(0)).flat_map(|chunk| chunk.split(is_elsewhere));
+        let runs: Vec<&[Entry]> = left.filter(|run| !run.is_empty()).collect();
+        let bytes: usize = runs.iter().copied().flatten().map(cost).sum();
         let out = if bytes < config.small_run { &mut short } else { &mut long };
-        out.push(*ledger, &entries)?;
+        runs.into_iter().try_for_each(|run| out.push(*ledger, run))?;
     }
     finish(disk, dir, [long, short])
 }

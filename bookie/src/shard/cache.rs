@@ -1,6 +1,7 @@
-//! The write cache of one ledger. Entry ids are almost always consecutive, so entries are kept in a vector.
+//! The write cache of one ledger. Entry ids are almost always consecutive, so entries are kept in a list.
 //! Out-of-order entries go to a side map.
 
+use super::sorted_entries::SortedEntries;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::IdRange;
 use geminga_common::ids::EntryId;
@@ -12,20 +13,16 @@ pub(crate) const ENTRY_COST: usize = 96;
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Cache {
-    dense: Vec<Entry>,
+    dense: SortedEntries,
     side: BTreeMap<u64, Entry>,
 }
 
 /// The entries of one ledger that a running flush is writing, sorted by id.
-pub(crate) type Frozen = Arc<Vec<Entry>>;
+pub(crate) type Frozen = Arc<SortedEntries>;
 
 impl Cache {
     pub(crate) fn get(&self, id: EntryId) -> Option<&Entry> {
-        let first = self.dense.first()?.id.0;
-        match id.0.checked_sub(first).and_then(|at| self.dense.get(at as usize)) {
-            Some(entry) => Some(entry),
-            None => self.side.get(&id.0),
-        }
+        self.dense.get(id).or_else(|| self.side.get(&id.0))
     }
 
     pub(crate) fn insert(&mut self, entry: Entry) {
@@ -45,16 +42,19 @@ impl Cache {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.dense.is_empty()
+        self.dense.last().is_none()
     }
 
     pub(crate) fn freeze(&mut self) -> Frozen {
-        let mut all = std::mem::take(&mut self.dense);
-        if !self.side.is_empty() {
-            all.extend(std::mem::take(&mut self.side).into_values());
-            all.sort_unstable_by_key(|entry| entry.id);
+        let Self { dense, side } = std::mem::take(self);
+        if side.is_empty() {
+            return Arc::new(dense);
         }
-        Arc::new(all)
+        let mut all: Vec<_> = dense.into_entries().chain(side.into_values()).collect();
+        all.sort_unstable_by_key(|entry| entry.id);
+        let mut sorted = SortedEntries::default();
+        all.into_iter().for_each(|entry| sorted.push(entry));
+        Arc::new(sorted)
     }
 
     /// Drops entries above `last` and returns the bytes freed.
@@ -62,10 +62,14 @@ impl Cache {
         if self.side.is_empty() && self.dense.last().map(|entry| entry.id) <= last {
             return 0;
         }
-        let mut all = Arc::unwrap_or_clone(std::mem::take(self).freeze());
-        let keep = all.partition_point(|entry| Some(entry.id) <= last);
-        let freed = all.drain(keep..).map(|entry| entry.payload.len() + ENTRY_COST).sum();
-        all.into_iter().for_each(|entry| self.insert(entry));
+        let mut freed = 0;
+        for entry in Arc::unwrap_or_clone(self.freeze()).into_entries() {
+            if Some(entry.id) <= last {
+                self.insert(entry);
+            } else {
+                freed += entry.payload.len() + ENTRY_COST;
+            }
+        }
         freed
     }
 
@@ -75,19 +79,16 @@ impl Cache {
     }
 }
 
-pub(crate) fn find(frozen: &Frozen, id: EntryId) -> Option<&Entry> {
-    frozen.binary_search_by_key(&id, |entry| entry.id).ok().map(|at| &frozen[at])
-}
-
 pub(crate) fn range(first: u64, last: u64) -> IdRange {
     IdRange { first: EntryId(first), last: EntryId(last) }
 }
 
-/// Appends the ids of sorted entries, from `from` on, to `out` as ranges.
-pub(crate) fn ids_of(entries: &[Entry], from: u64, out: &mut Vec<IdRange>) {
-    let start = entries.partition_point(|entry| entry.id.0 < from);
-    for chunk in entries[start..].chunk_by(|a, b| a.id.0 + 1 == b.id.0) {
-        out.push(range(chunk[0].id.0, chunk[chunk.len() - 1].id.0));
+/// Appends the ids from `from` on to `out`, as ranges that may touch.
+pub(crate) fn ids_of(entries: &SortedEntries, from: u64, out: &mut Vec<IdRange>) {
+    for chunk in entries.chunks_from(EntryId(from)) {
+        let start = chunk.partition_point(|entry| entry.id.0 < from);
+        let runs = chunk[start..].chunk_by(|a, b| a.id.0 + 1 == b.id.0);
+        out.extend(runs.map(|run| range(run[0].id.0, run[run.len() - 1].id.0)));
     }
 }
 

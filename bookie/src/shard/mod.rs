@@ -12,6 +12,7 @@ mod bulk;
 pub(crate) mod cache;
 mod flush;
 mod op;
+mod sorted_entries;
 #[cfg(test)]
 mod tests;
 
@@ -80,7 +81,7 @@ pub(crate) enum Readmission {
 
 impl Ledger {
     pub(crate) fn get(&self, id: EntryId) -> Option<&Entry> {
-        self.active.get(id).or_else(|| self.frozen.as_ref().and_then(|f| cache::find(f, id)))
+        self.active.get(id).or_else(|| self.frozen.as_ref()?.get(id))
     }
 
     /// Whether the ledger has no unflushed state.

@@ -16,6 +16,7 @@ use super::entry::{Entry, ReadEntry, ReadLimit};
 use geminga_common::ids::Position;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -116,7 +117,7 @@ impl Drop for Shared {
 #[derive(Debug, Default)]
 struct Content {
     /// Consecutive entries up to the last confirmed one.
-    tail: VecDeque<TailEntry>,
+    tail: VecDeque<Span>,
     /// The number and the size of the newest span.
     span: u64,
     span_bytes: usize,
@@ -127,16 +128,23 @@ struct Content {
     bytes: usize,
 }
 
+/// Never empty. Each span has its own queue, because growing one queue of all entries would take milliseconds.
+#[derive(Debug)]
+struct Span {
+    number: u64,
+    entries: VecDeque<TailEntry>,
+}
+
 #[derive(Debug)]
 struct TailEntry {
     entry: ReadEntry,
     charge: usize,
-    span: u64,
 }
 
 #[derive(Debug)]
 struct Block {
     id: u64,
+    positions: RangeInclusive<Position>,
     entries: Vec<ReadEntry>,
     charge: usize,
 }
@@ -145,7 +153,7 @@ impl Content {
     fn evict(&mut self, inserted: Inserted) -> usize {
         let before = self.bytes;
         match inserted {
-            Inserted::Tail(span) => self.pop_tail_while(|oldest| oldest.span <= span),
+            Inserted::Tail(span) => self.pop_tail_while(|number, _| number <= span),
             Inserted::Block(id) => self.keep_blocks(|b| b.id != id),
         }
         before - self.bytes
@@ -153,19 +161,32 @@ impl Content {
 
     fn holds(&self, inserted: Inserted) -> bool {
         match inserted {
-            Inserted::Tail(span) => self.tail.front().is_some_and(|oldest| oldest.span <= span),
+            Inserted::Tail(span) => self.tail.front().is_some_and(|oldest| oldest.number <= span),
             Inserted::Block(id) => self.blocks.iter().any(|block| block.id == id),
         }
     }
 
-    fn pop_tail_while(&mut self, evicts: impl Fn(&TailEntry) -> bool) {
-        while let Some(oldest) = self.tail.pop_front_if(|oldest| evicts(oldest)) {
-            self.bytes -= oldest.charge;
+    /// `evicts` gets the number of an entry's span, and its position.
+    fn pop_tail_while(&mut self, evicts: impl Fn(u64, Position) -> bool) {
+        while let Some(Span { number, entries }) = self.tail.front_mut() {
+            while let Some(oldest) = entries.pop_front_if(|it| evicts(*number, it.entry.position)) {
+                self.bytes -= oldest.charge;
+            }
+            if !entries.is_empty() {
+                return;
+            }
+            self.tail.pop_front();
         }
         // A topic that was busy once must not keep its large, uncharged queue.
-        if self.tail.is_empty() {
-            self.tail.shrink_to(8);
-        }
+        self.tail.shrink_to(1);
+    }
+
+    /// The entries of the tail that are not before `from`.
+    fn tail_from(&self, from: Position) -> impl Iterator<Item = &ReadEntry> {
+        let is_before = move |it: &TailEntry| it.entry.position < from;
+        let start = self.tail.partition_point(|span| span.entries.back().is_some_and(is_before));
+        let rest = self.tail.range(start..).map(|span| &span.entries);
+        rest.flat_map(move |it| it.range(it.partition_point(is_before)..)).map(|it| &it.entry)
     }
 
     fn keep_blocks(&mut self, keep: impl Fn(&Block) -> bool) {
@@ -212,11 +233,14 @@ impl TopicCache {
             content.span_bytes = 0;
         }
         let span = content.span;
+        let newest = content.tail.pop_back_if(|it| it.number == span);
+        let mut newest = newest.unwrap_or(Span { number: span, entries: VecDeque::new() });
         for entry in entries {
             let charge = content.charge(&entry.entry, self.chunk_bytes);
             content.bytes += charge;
-            content.tail.push_back(TailEntry { entry, charge, span });
+            newest.entries.push_back(TailEntry { entry, charge });
         }
+        content.tail.extend(Some(newest).filter(|it| !it.entries.is_empty()));
         content.span_bytes += content.bytes - before;
         budget.charge(content.bytes - before);
         drop(content);
@@ -225,6 +249,8 @@ impl TopicCache {
 
     /// Caches consecutive entries that were read from storage, as one block.
     pub(super) fn push_block(&self, entries: Vec<ReadEntry>) {
+        let Some((first, last)) = entries.first().zip(entries.last()) else { return };
+        let positions = first.position..=last.position;
         let mut content = self.shared.content.lock();
         let before = content.bytes;
         if content.blocks.len() >= BLOCKS_MAX {
@@ -238,7 +264,7 @@ impl TopicCache {
         let id = content.next_block;
         content.next_block += 1;
         content.bytes += charge;
-        content.blocks.push_back(Block { id, entries, charge });
+        content.blocks.push_back(Block { id, positions, entries, charge });
         self.shared.budget.charge(charge);
         drop(content);
         self.shared.budget.release(freed);
@@ -249,11 +275,11 @@ impl TopicCache {
     /// block (the cached result of one storage read), also returns how many more entries that block holds.
     pub(super) fn get(&self, from: Position, limit: ReadLimit) -> Option<(Vec<ReadEntry>, Option<usize>)> {
         let content = self.shared.content.lock();
-        let at = content.tail.partition_point(|it| it.entry.position < from);
-        if content.tail.get(at).is_some_and(|it| it.entry.position == from) {
-            return Some((limit.take(content.tail.range(at..).map(|it| &it.entry)), None));
+        let mut tail = content.tail_from(from).peekable();
+        if tail.peek().is_some_and(|it| it.position == from) {
+            return Some((limit.take(tail), None));
         }
-        content.blocks.iter().find_map(|block| {
+        content.blocks.iter().filter(|block| block.positions.contains(&from)).find_map(|block| {
             let at = block.entries.binary_search_by_key(&from, |e| e.position).ok()?;
             let run = limit.take(block.entries[at..].iter());
             let behind = block.entries.len() - at - run.len();
@@ -265,8 +291,8 @@ impl TopicCache {
     pub(super) fn trim(&self, first: Position) {
         let mut content = self.shared.content.lock();
         let before = content.bytes;
-        content.pop_tail_while(|oldest| oldest.entry.position < first);
-        content.keep_blocks(|b| b.entries.first().is_some_and(|e| e.position >= first));
+        content.pop_tail_while(|_, position| position < first);
+        content.keep_blocks(|block| *block.positions.start() >= first);
         let freed = before - content.bytes;
         drop(content);
         self.shared.budget.release(freed);
