@@ -6,11 +6,17 @@ use bytes::BytesMut;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::Read;
 use geminga_common::ids::EntryId;
+use std::cell::Cell;
 
 /// Blocks are read in pieces that fit into a core's cache, all through one buffer.
 const PIECE_BYTES: usize = 256 << 10;
 /// Small entries share allocations of this size.
 const COPIES_BYTES: usize = 32 << 10;
+
+thread_local! {
+    /// Kept between reads, because a new one would have to be zeroed.
+    static BUFFER: Cell<BytesMut> = Cell::default();
+}
 
 /// The segment must hold all entries of the range, and have no known corrupt block. Corruption ends the read, and is not recorded.
 pub(super) fn read(segment: &Segment, blocks: &[Block], read: &Read) -> Option<Vec<Entry>> {
@@ -24,7 +30,6 @@ fn collect(segment: &Segment, blocks: &[Block], read: &Read, found: &mut Vec<Ent
         |id: EntryId| blocks.partition_point(|block| (block.ledger, block.first) <= (read.ledger, id.0));
     let end = blocks_up_to(read.last);
     let file = segment.file(true).ok()?;
-    let mut buffer = BytesMut::new();
     let mut copies = BytesMut::new();
     let mut wanted = read.first;
     let mut bytes = 0;
@@ -32,7 +37,8 @@ fn collect(segment: &Segment, blocks: &[Block], read: &Read, found: &mut Vec<Ent
         let first_wanted = wanted;
         let unread = &blocks[blocks_up_to(wanted).checked_sub(1)?..end];
         let (count, len) = segment.adjacent(unread, PIECE_BYTES).ok()?;
-        buffer.resize(len.max(buffer.len()), 0);
+        let mut buffer = BUFFER.take();
+        buffer.resize(len.max(PIECE_BYTES), 0);
         file.read_exact_at(&mut buffer[..len], unread[0].offset).ok()?;
         let piece = buffer.freeze();
         for block in cut(&piece, &unread[..count]) {
@@ -59,7 +65,7 @@ fn collect(segment: &Segment, blocks: &[Block], read: &Read, found: &mut Vec<Ent
         if wanted == first_wanted {
             return None;
         }
-        buffer = piece.try_into_mut().unwrap_or_default();
+        BUFFER.set(piece.try_into_mut().ok().filter(|it| it.len() <= PIECE_BYTES).unwrap_or_default());
     }
     Some(())
 }

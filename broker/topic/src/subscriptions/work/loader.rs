@@ -101,11 +101,14 @@ impl Loader {
     pub(super) fn load(&mut self, turn: &mut QueueTurn<'_>, source: &Source, queue: &mut Engine) {
         let mut wanted = queue.wanted();
         let mut positions = Vec::new();
-        let mut seen = BTreeSet::new();
+        let mut highest = None;
         wanted.retain(|index| {
             let position = source.places.place(*index).map(|place| place.position);
             let stored = position.filter(|at| !turn.sub.acks.is_acked(*at) && turn.topic.log.holds(*at));
-            positions.extend(stored.filter(|at| seen.insert(*at)));
+            // Positions ascend, except among the messages of keys.
+            let is_new = |at: &Position| stored > highest || !positions.iter().rev().any(|it| it == at);
+            positions.extend(stored.filter(is_new));
+            highest = highest.max(stored);
             if stored.is_none() {
                 queue.forget(*index);
             }
