@@ -128,6 +128,12 @@ impl MessageParts {
         &self.bytes
     }
 
+    /// Like [`Self::entry`], without another reference to the buffer.
+    #[must_use]
+    pub fn into_entry(self) -> Bytes {
+        self.bytes
+    }
+
     /// The message without its broker entry metadata, for clients that do not support it. Shares memory.
     #[must_use]
     pub fn without_broker_entry(&self) -> Bytes {

@@ -52,6 +52,7 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() { Ok(None) } else { self.key().map(Some) }
     }
 
+    #[inline]
     fn key(&mut self) -> Result<Key, DecodeError> {
         let raw = u32::try_from(self.varint()?).map_err(|_| DecodeError::BadKey)?;
         let wire = match raw & 7 {
@@ -69,6 +70,15 @@ impl<'a> Reader<'a> {
 
     #[inline]
     fn varint(&mut self) -> Result<u64, DecodeError> {
+        // Keys and most lengths have one byte.
+        if let [byte @ 0..0x80, rest @ ..] = self.rest {
+            self.rest = rest;
+            return Ok(u64::from(*byte));
+        }
+        self.long_varint()
+    }
+
+    fn long_varint(&mut self) -> Result<u64, DecodeError> {
         let may_continue = self.rest.len() < encoded_len_varint(u64::MAX);
         decode_varint(&mut self.rest)
             .map_err(|_| if may_continue { DecodeError::Truncated } else { DecodeError::BadVarint })

@@ -242,7 +242,7 @@ impl Connection<'_> {
                 continue;
             }
             if peek_type(&frame.command) == Some(Type::Send as i32) {
-                self.sends.add(&self.cx, &frame)?;
+                self.sends.add(&self.cx, frame)?;
                 continue;
             }
             // Other commands, such as CLOSE_PRODUCER, must not overtake the sends before them.

@@ -51,7 +51,7 @@ struct Group {
 }
 
 impl SendBuffer {
-    pub(crate) fn add(&mut self, cx: &Context, frame: &Frame) -> Result<(), End> {
+    pub(crate) fn add(&mut self, cx: &Context, frame: Frame) -> Result<(), End> {
         let send = decode_send(&frame.command).map_err(|_| End::Violation("malformed SEND"))?;
         let id = ProducerId(send.producer_id);
         let transaction = id_of(send.txnid_most_bits, send.txnid_least_bits);
@@ -62,7 +62,7 @@ impl SendBuffer {
                 let stale_limit = cx.size_limit() < announced_size_limit;
                 Err((Reason::TooLarge { stale_limit, is_chunk: send.is_chunk }, text))
             }
-            None => check(&send, &frame.rest, group.is_replicator)
+            None => check(&send, frame.rest, group.is_replicator)
                 .map_err(|(reason, text)| (reason, text.to_owned())),
         };
         match checked {
@@ -144,8 +144,8 @@ async fn ping_until_closed(cx: &Context) {
 }
 
 /// Validates a SEND and returns the entry to store.
-fn check(send: &decode::Send, rest: &Bytes, is_replicator: bool) -> Result<NewEntry, (Reason, &'static str)> {
-    let parts = parse_payload(rest.clone())
+fn check(send: &decode::Send, rest: Bytes, is_replicator: bool) -> Result<NewEntry, (Reason, &'static str)> {
+    let parts = parse_payload(rest)
         .map_err(|_| (Reason::Malformed, "the message's frame cannot be read; it was not stored"))?;
     if parts.verify_checksum().is_err() {
         return Err((Reason::Checksum, "the message fails its checksum; it was not stored"));
@@ -155,10 +155,10 @@ fn check(send: &decode::Send, rest: &Bytes, is_replicator: bool) -> Result<NewEn
     }
     let view = MetadataView::parse(parts.metadata()).map_err(|_| UNREADABLE_METADATA)?;
     let transaction = id_of(send.txnid_most_bits, send.txnid_least_bits);
-    let payload = if transaction == id_of(view.txnid_most_bits, view.txnid_least_bits) {
-        with_checksum(&parts)
+    let rewritten = if transaction == id_of(view.txnid_most_bits, view.txnid_least_bits) {
+        None
     } else {
-        with_transaction(&parts, transaction).ok_or(UNREADABLE_METADATA)?
+        Some(with_transaction(&parts, transaction).ok_or(UNREADABLE_METADATA)?)
     };
     if send.has_message_id {
         return Err((Reason::NotAllowed, "a send may not set a message id: shadow topics are not supported"));
@@ -173,10 +173,10 @@ fn check(send: &decode::Send, rest: &Bytes, is_replicator: bool) -> Result<NewEn
         ids: SequenceIds { first: send.sequence_id, highest: send.highest_sequence_id },
         messages: messages.clamp(1, view.members_max(parts.payload().len())),
         publish_ms: view.publish_time,
-        payload,
         chunk: send.is_chunk || view.is_chunk(),
         is_delayed: view.deliver_at_time.is_some_and(|at| at > 0),
         encrypted: view.encryption_keys > 0,
+        payload: rewritten.unwrap_or_else(|| with_checksum(parts)),
     })
 }
 
@@ -191,13 +191,12 @@ fn with_transaction(parts: &MessageParts, id: Option<TransactionId>) -> Option<P
 }
 
 /// Derives the entry's checksum from the producer's verified one, so that the payload is not read a second time.
-fn with_checksum(parts: &MessageParts) -> Payload {
-    let entry = parts.entry();
-    match (parts.checksum(), entry.split_at_checked(CHECKSUM_BLOCK)) {
-        (Some(checksum), Some((block, rest))) => {
-            let crc = || Crc32c::new().update(block).append(checksum, rest.len() as u32).value();
-            Payload::with_known_crc(entry.clone(), crc)
-        }
-        _ => entry.clone().into(),
-    }
+fn with_checksum(parts: MessageParts) -> Payload {
+    let checksum = parts.checksum();
+    let entry = parts.into_entry();
+    let Some((checksum, &block)) = checksum.zip(entry.first_chunk::<CHECKSUM_BLOCK>()) else {
+        return entry.into();
+    };
+    let covered = (entry.len() - CHECKSUM_BLOCK) as u32;
+    Payload::with_known_crc(entry, || Crc32c::new().update(&block).append(checksum, covered).value())
 }

@@ -12,6 +12,7 @@ const HEADERS_MAX: i64 = 1 << 16;
 
 type Headers<'a> = Vec<(&'a str, Option<&'a [u8]>)>;
 
+#[inline]
 fn long(input: &mut &[u8]) -> Option<i64> {
     decode_varint(input).ok().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
 }
