@@ -12,7 +12,7 @@ use geminga_proto::compression::decompress;
 use geminga_proto::member_view::{MemberView, PropertiesView};
 use geminga_proto::metadata_view::MetadataView;
 use geminga_proto::payload::{MAGIC_CHECKSUM, parse_payload};
-use geminga_proto::pulsar::{KeyValue, MessageMetadata, SingleMessageMetadata};
+use geminga_proto::pulsar::{MessageMetadata, SingleMessageMetadata};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, string};
 use serde::{Deserialize, Serialize};
@@ -88,6 +88,25 @@ fn check(messages: &[Message]) -> Result<&Message> {
     })
 }
 
+fn pair_bytes((name, value): &(String, String)) -> usize {
+    string::encoded_len(1, name) + string::encoded_len(2, value)
+}
+
+/// The size of what [`put_properties`] writes.
+fn properties_bytes(properties: &[(String, String)]) -> usize {
+    properties.iter().map(pair_bytes).map(|it| 1 + prost::length_delimiter_len(it) + it).sum()
+}
+
+/// Writes a repeated field of `KeyValue`s, whose number is below 16.
+fn put_properties(field: u32, properties: &[(String, String)], out: &mut Vec<u8>) {
+    for property in properties {
+        encode_key(field, WireType::LengthDelimited, out);
+        encode_varint(pair_bytes(property) as u64, out);
+        string::encode(1, &property.0, out);
+        string::encode(2, &property.1, out);
+    }
+}
+
 /// Builds an entry in one buffer, so that properties and bodies are copied only once.
 fn frame(
     mut metadata: MessageMetadata,
@@ -98,21 +117,13 @@ fn frame(
     const PROPERTIES_FIELD: u32 = 4;
     const CHECKSUM: std::ops::Range<usize> = 2..6;
     metadata.uncompressed_size = Some(body_bytes as u32);
-    let length =
-        |(name, value): &(String, String)| string::encoded_len(1, name) + string::encoded_len(2, value);
-    let fields = properties.iter().map(length).map(|it| 1 + prost::length_delimiter_len(it) + it);
-    let metadata_bytes = metadata.encoded_len() + fields.sum::<usize>();
+    let metadata_bytes = metadata.encoded_len() + properties_bytes(properties);
     let mut out = Vec::with_capacity(CHECKSUM.end + size_of::<u32>() + metadata_bytes + body_bytes);
     out.put_u16(MAGIC_CHECKSUM);
     out.put_u32(0);
     out.put_u32(metadata_bytes as u32);
     metadata.encode_raw(&mut out);
-    for property in properties {
-        encode_key(PROPERTIES_FIELD, WireType::LengthDelimited, &mut out);
-        encode_varint(length(property) as u64, &mut out);
-        string::encode(1, &property.0, &mut out);
-        string::encode(2, &property.1, &mut out);
-    }
+    put_properties(PROPERTIES_FIELD, properties, &mut out);
     put_body(&mut out);
     let checksum = crc32c(&out[CHECKSUM.end..]);
     out[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
@@ -125,19 +136,21 @@ fn encode_one(metadata: MessageMetadata, message: &Message) -> Bytes {
 }
 
 fn encode_batch(metadata: MessageMetadata, messages: &[Message]) -> Bytes {
+    const PROPERTIES_FIELD: u32 = 1;
     let head = |message: &Message| SingleMessageMetadata {
-        properties: message.properties.iter().cloned().map(|(key, value)| KeyValue { key, value }).collect(),
         partition_key: message.key.clone(),
         payload_size: message.payload.len() as i32,
         event_time: message.event_ms,
         ..Default::default()
     };
-    let heads: Vec<_> = messages.iter().map(head).collect();
-    let bytes = heads.iter().map(|it| size_of::<u32>() + it.encoded_len() + it.payload_size as usize).sum();
+    let head_bytes = |message: &Message| properties_bytes(&message.properties) + head(message).encoded_len();
+    let bytes = messages.iter().map(|it| size_of::<u32>() + head_bytes(it) + it.payload.len()).sum();
     let metadata = MessageMetadata { num_messages_in_batch: Some(messages.len() as i32), ..metadata };
     frame(metadata, &[], bytes, |out| {
-        for (head, message) in heads.iter().zip(messages) {
-            out.put_u32(head.encoded_len() as u32);
+        for message in messages {
+            let head = head(message);
+            out.put_u32((properties_bytes(&message.properties) + head.encoded_len()) as u32);
+            put_properties(PROPERTIES_FIELD, &message.properties, out);
             head.encode_raw(out);
             out.put_slice(&message.payload);
         }

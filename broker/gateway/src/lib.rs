@@ -47,7 +47,7 @@ pub use geminga_broker_topic::{
 };
 pub use owner::Owners;
 pub use session::Session;
-pub use session::handles::{Consumer, Event, Mover, Publisher, Reader, Receiver, Topic};
+pub use session::handles::{Consumer, Event, Mover, Publisher, Reader, Receiver, Sent, Topic};
 pub use size_limits::SizeLimits;
 pub use types::{
     BATCH_MAX, Delivery, Fetch, Fetched, Message, Poll, PublishOptions, Published, Receipt, SubscribeOptions,

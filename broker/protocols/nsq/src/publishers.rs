@@ -5,7 +5,7 @@ use crate::names::Name;
 use bytes::Bytes;
 use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_gateway::{GatewayError, Message, PublishOptions, Publisher, Session};
+use geminga_broker_gateway::{GatewayError, Message, PublishOptions, Publisher, Sent, Session};
 use geminga_broker_rules::Client;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,18 +34,16 @@ impl<'a> Publishers<'a> {
         self.open.len() >= OPEN_MAX && !self.open.contains_key(topic)
     }
 
-    /// Queues a message behind the earlier ones, possibly in their entry. `None` if the topic has no publisher yet.
-    pub(crate) fn send(&mut self, topic: &Name, payload: &Bytes) -> Option<Stored> {
+    /// Queues a message behind the earlier ones, possibly in the entry of the last one. `None` if the topic has no publisher yet.
+    pub(crate) fn send(&mut self, topic: &Name, payload: &Bytes) -> Option<Sent> {
         if self.unflushed.as_ref() != Some(topic) {
             self.flush();
             self.unflushed = Some(topic.clone());
         }
-        let sent = self
-            .open
-            .get(topic)?
-            .send(vec![Message { payload: payload.clone(), ..Message::default() }], None);
+        let sent =
+            self.open.get(topic)?.send([Message { payload: payload.clone(), ..Message::default() }], None);
         self.cx.shared.metrics.received.inc();
-        Some(Box::pin(sent.map_ok(drop)))
+        Some(sent)
     }
 
     /// Must follow the last [`Self::send`] of the commands that arrived together.
@@ -69,6 +67,7 @@ impl<'a> Publishers<'a> {
         delay: Duration,
     ) -> Result<Stored, GatewayError> {
         let cx = self.cx;
+        self.flush();
         let publisher = match self.open.get(topic) {
             Some(publisher) => publisher,
             None => Box::pin(self.add(session, client, topic)).await?,

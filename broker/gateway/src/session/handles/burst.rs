@@ -58,14 +58,10 @@ impl Burst {
         self.bytes_left == 0
     }
 
-    pub(super) fn add(&mut self, mut messages: Vec<Message>) -> Place {
+    pub(super) fn add(&mut self, messages: impl AsRef<[Message]> + IntoIterator<Item = Message>) -> Place {
         let place = Place { stored: self.stored.clone(), messages_before: self.messages.len() as u64 };
-        self.bytes_left = self.bytes_left.saturating_sub(size(&messages));
-        if place.is_first() {
-            self.messages = messages;
-        } else {
-            self.messages.append(&mut messages);
-        }
+        self.bytes_left = self.bytes_left.saturating_sub(size(messages.as_ref()));
+        self.messages.extend(messages);
         place
     }
 

@@ -23,7 +23,7 @@ mod topic;
 
 pub use consumer::Consumer;
 pub use mover::Mover;
-pub use publisher::Publisher;
+pub use publisher::{Publisher, Sent};
 pub use reader::Reader;
 pub use receiver::{Event, Receiver};
 pub use topic::Topic;

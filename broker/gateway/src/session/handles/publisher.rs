@@ -1,6 +1,6 @@
 //! Publishes to all partitions of a topic.
 
-use super::burst::Burst;
+use super::burst::{Burst, Place};
 use super::channel::Call;
 use super::partitions::{Access, Handle};
 use crate::entry::Entry;
@@ -46,18 +46,18 @@ impl Publisher {
         async { call?.published().await }
     }
 
-    /// Like [`Self::publish`], but pipelined sends may share an entry. The future gives the index of the first message.
+    /// Like [`Self::publish`], but pipelined sends may share an entry.
     ///
-    /// The entry is queued by [`Self::flush`], or once the future of its first send is polled and the task has yielded. So
-    /// the futures must be dropped together or not at all.
+    /// The entry is queued by [`Self::flush`], or once its first send is awaited and the task has yielded. So that send must
+    /// not be dropped before the others.
     pub fn send(
         &self,
-        messages: Vec<Message>,
+        messages: impl AsRef<[Message]> + IntoIterator<Item = Message>,
         partition: Option<u32>,
-    ) -> impl Future<Output = Result<u64>> + Send + use<> {
+    ) -> Sent {
         let mut bursts = self.0.bursts.lock();
         let earlier = bursts.iter().position(|it| it.partition == partition);
-        let at = earlier.filter(|at| bursts[*at].has_room_for(&messages)).unwrap_or_else(|| {
+        let at = earlier.filter(|at| bursts[*at].has_room_for(messages.as_ref())).unwrap_or_else(|| {
             earlier.into_iter().for_each(|at| self.0.close(bursts.swap_remove(at)));
             bursts.push(Burst::new(partition, self.0.burst_bytes_max()));
             bursts.len() - 1
@@ -66,14 +66,7 @@ impl Publisher {
         if bursts[at].is_full() {
             self.0.close(bursts.swap_remove(at));
         }
-        let state = place.is_first().then(|| self.0.clone());
-        async {
-            if let Some(state) = state.filter(|it| !it.bursts.lock().is_empty()) {
-                tokio::task::yield_now().await;
-                state.flush();
-            }
-            place.stored().await
-        }
+        Sent { publisher: place.is_first().then(|| self.0.clone()), place }
     }
 
     /// Queues the sends that wait for others to join them.
@@ -84,6 +77,30 @@ impl Publisher {
     /// The current number of partitions, at least 1.
     pub fn partitions(&self) -> Result<u32> {
         Ok(self.0.handle.authorized()?.count())
+    }
+}
+
+/// A send on its way to storage.
+pub struct Sent {
+    place: Place,
+    /// Only the first send of an entry has it.
+    publisher: Option<Arc<State>>,
+}
+
+impl Sent {
+    /// Whether it has joined the entry of the previous send to its partition, and so has the same outcome.
+    #[must_use]
+    pub fn has_joined(&self) -> bool {
+        !self.place.is_first()
+    }
+
+    /// Waits until the entry is durable, and returns the index of this send's first message.
+    pub async fn stored(self) -> Result<u64> {
+        if let Some(publisher) = self.publisher.filter(|it| !it.bursts.lock().is_empty()) {
+            tokio::task::yield_now().await;
+            publisher.flush();
+        }
+        self.place.stored().await
     }
 }
 

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::error::{Closed, Code, ProtocolError};
 use crate::publishers::Publishers;
 use crate::wire::{Command, Decoder, Frames, Publish};
+use futures::{FutureExt as _, TryFutureExt as _};
 use geminga_broker_gateway::coalescing;
 use geminga_common::metrics::Counted;
 use geminga_common::tls::Acceptor;
@@ -104,8 +105,7 @@ impl<'a> Connection<'a> {
                     _ => missed = 0,
                 },
                 stored = self.window.next() => {
-                    stored?;
-                    transport.out.ok();
+                    (0..stored?).for_each(|_| transport.out.ok());
                     self.window.answer_stored(&mut transport.out)?;
                 }
                 event = Consumer::next(self.consumer.as_deref_mut()), if may_deliver => {
@@ -217,7 +217,11 @@ impl<'a> Connection<'a> {
         let may_combine = !publish.is_batch && delay.is_zero() && self.window.commands() >= COMBINE_FROM;
         let stored =
             match may_combine.then(|| self.publishers.send(&publish.topic, &publish.bodies[0])).flatten() {
-                Some(stored) => Ok(stored),
+                Some(sent) if sent.has_joined() => {
+                    self.window.join_last(bytes);
+                    return Ok(());
+                }
+                Some(sent) => Ok(sent.stored().map_ok(drop).boxed()),
                 None => self.publishers.publish(session, client, &publish.topic, publish.bodies, delay).await,
             };
         self.window.push(stored.map_err(|error| code.because(error))?, bytes, code);

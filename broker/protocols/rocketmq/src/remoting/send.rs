@@ -175,7 +175,7 @@ async fn store(caller: &Caller, topic: &OpenTopic, queue: u32, mut messages: Vec
         recall_handle,
     };
     let Some(due_ms) = messages[0].deliver_at_ms else {
-        let published = topic.publisher().await?.send(messages, Some(queue));
+        let published = topic.publisher().await?.send(messages, Some(queue)).stored();
         return Ok(stored(published.await.map_err(|error| topic.failed(error))?, None));
     };
     let mut message = messages.remove(0);
