@@ -94,12 +94,29 @@ async fn many_readers_use_large_requests_and_fetch_nothing_twice() {
     assert!(reads.len() <= 70, "{} requests for ten ledgers: {reads:?}", reads.len());
 }
 
+fn default_limits() -> ReaderLimits {
+    let config = crate::Config::default();
+    ReaderLimits { cache_bytes: config.cache.0 as usize, in_flight_bytes: config.read_in_flight_max.0 }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_reader_keeps_seven_or_more_connections_busy() {
+    let rig = rig(8192, 16 << 10, 512 << 10, 16 << 20).await;
+    let target = copies(&rig, 1).await[0];
+    let reader = reader(&rig.blobs, default_limits(), &TaskGroup::new(), LowPriorityPool::inline());
+    let mut at = 0;
+    while at < 8192 {
+        let ids = EntryId(at)..=EntryId(8191);
+        at += reader.read(target, ids, 5 << 20, Vec::new(), |read| read.len() as u64).await.unwrap();
+    }
+    let largest = rig.blobs.reads().iter().map(|(_, range)| range.end - range.start).max().unwrap();
+    assert!(rig.blobs.peak_in_flight() > 6 * largest, "{} and {largest} bytes", rig.blobs.peak_in_flight());
+}
+
 #[tokio::test]
 async fn ten_topics_are_read_by_five_requests_each_with_the_default_memory() {
-    let config = crate::Config::default();
-    let limits =
-        ReaderLimits { cache_bytes: config.cache.0 as usize, in_flight_bytes: config.read_in_flight_max.0 };
-    let (size, reads) = read_concurrently(10, 3277, config.block_size.0 as usize, limits).await;
+    let block_bytes = crate::Config::default().block_size.0 as usize;
+    let (size, reads) = read_concurrently(10, 3277, block_bytes, default_limits()).await;
     let bytes: u64 = reads.iter().sum();
     assert!(bytes <= size * 10 * 102 / 100, "{bytes} bytes of {}", size * 10);
     // At most five requests per ledger: the index, its first blocks and three more. Few requests matter,

@@ -4,11 +4,10 @@
 //! gets no read-ahead. A sequential reader's window grows fourfold with each read, up to [`WINDOW_MAX`] or
 //! its share of the cache.
 //!
-//! Requests are as large as the window allows, because each is billed and pays the first-byte latency. At 30
-//! ms and 80 MB/s, an 8 MiB request uses 78 % of its connection's time and a 16 MiB request 87 %. Blocks are
-//! delivered as they arrive, so large requests add no latency. When many readers share the cache, each window
-//! is a single request, and the next is sent when the reader gets there. This keeps a few connections busy
-//! instead of many idle.
+//! Each request is billed and pays the first-byte latency. At 30 ms and 80 MB/s, an 8 MiB request uses 78 % of its
+//! connection's time and a 16 MiB request 87 %. Blocks are delivered as they arrive, so large requests add no
+//! latency. A few readers need many connections each, so they split their windows. When many readers share the cache,
+//! each window is as few requests as possible, and the next is sent when the reader gets there.
 
 use super::cache::BlockKey;
 use geminga_common::clock::Mono;
@@ -16,7 +15,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 /// Maximum read-ahead per reader, in bytes.
-pub const WINDOW_MAX: u64 = 64 << 20;
+pub const WINDOW_MAX: u64 = 80 << 20;
+/// The size of a request of a reader that may have the whole window, which then holds eight of them.
+const PARALLEL_RUN: u64 = 9 << 20;
 /// Maximum bytes returned by one read. This keeps a new reader's first entry fast. It also keeps old entries
 /// that no consumer can take yet from displacing new messages in the broker's memory.
 pub(super) const READ_BYTES_MAX: u64 = 1 << 20;
@@ -87,7 +88,8 @@ impl ReadAhead {
             _ => before.window.max(asked).saturating_mul(growth).min(share),
         };
         let bytes = known.map_or(0, grown);
-        Window { bytes, run: if bytes == 0 { 0 } else { bytes.max(READ_BYTES_MAX).min(self.run_max) } }
+        let run_max = if share == WINDOW_MAX { self.run_max.min(PARALLEL_RUN) } else { self.run_max };
+        Window { bytes, run: if bytes == 0 { 0 } else { bytes.max(READ_BYTES_MAX).min(run_max) } }
     }
 
     fn remove(&mut self, at: BlockKey) -> Option<Position> {
@@ -136,10 +138,7 @@ mod tests {
             read_ahead.expect(at(1, nth + 1), window.bytes, Mono::ZERO);
             seen.push((window.bytes >> 10, window.run >> 10));
         }
-        assert_eq!(
-            seen,
-            [(0, 0), (400, 1024), (1600, 1600), (6400, 6400), (25_600, 14_336), (65_536, 14_336)]
-        );
+        assert_eq!(seen, [(0, 0), (400, 1024), (1600, 1600), (6400, 6400), (25_600, 9216), (81_920, 9216)]);
         assert_eq!(read_ahead.take(at(1, 60), 1, Mono::ZERO).bytes, 0, "no read-ahead at a new position");
     }
 
