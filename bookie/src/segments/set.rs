@@ -1,5 +1,6 @@
 //! The segments of a store, as readers see them. The newest segment that holds an entry serves it.
 
+use super::sparse::Holder;
 use super::{BlockCache, Corrupt, ReadFailure, Segment, Transient, sparse};
 use crate::shard::cache::{join, range, without};
 use geminga_bookie_client::entry::Entry;
@@ -62,7 +63,16 @@ impl SegmentSet {
     /// Like [`Self::read`], but leaves out skipped entries, and takes no lock except that of `cache`. `None` does not mean absent: retry with
     /// [`Self::read`].
     pub(crate) fn read_lock_free(&self, read: &Read, cache: &BlockCache) -> Option<Vec<Entry>> {
-        let Read { ledger, first, bytes_max, .. } = *read;
+        if read.skipped != Skipped::NONE {
+            return sparse::read(read, |id| self.holder_lock_free(read.ledger, id));
+        }
+        let Read { ledger, first, last, bytes_max, .. } = *read;
+        let Holder { segment, footer, end } = self.holder_lock_free(ledger, first)?;
+        segment.read(&footer.blocks, ledger, first..=end.min(last), bytes_max, true, cache).ok()
+    }
+
+    /// The segment that serves an entry, if the footers are in memory and it has no known corrupt block.
+    fn holder_lock_free(&self, ledger: LedgerId, id: EntryId) -> Option<Holder<'_>> {
         for segment in self.all.iter().rev().filter(|s| s.may_have(ledger)) {
             let Some(footer) = segment.footer.get() else {
                 if segment.footer_is_bad() {
@@ -71,15 +81,8 @@ impl SegmentSet {
                 }
                 return None;
             };
-            if let Some(run) = footer.run_of(ledger, first) {
-                if segment.is_marked() {
-                    return None;
-                }
-                let last = run.last().min(read.last);
-                if read.skipped != Skipped::NONE {
-                    return sparse::read(segment, &footer.blocks, &Read { last, ..*read });
-                }
-                return segment.read(&footer.blocks, ledger, first..=last, bytes_max, true, cache).ok();
+            if let Some(run) = footer.run_of(ledger, id) {
+                return (!segment.is_marked()).then(|| Holder { segment, footer, end: run.last() });
             }
         }
         None

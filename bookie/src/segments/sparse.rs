@@ -1,12 +1,13 @@
 //! Reads some of the entries in a range, as for one priority of a queue. The others are neither verified nor sent.
 
 use super::{Segment, cut};
-use crate::format::segment::{Block, open_unverified};
-use bytes::BytesMut;
+use crate::format::segment::{Footer, open_unverified};
+use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::Read;
 use geminga_common::ids::EntryId;
 use std::cell::Cell;
+use std::sync::Arc;
 
 /// Blocks are read in pieces that fit into a core's cache, all through one buffer.
 const PIECE_BYTES: usize = 256 << 10;
@@ -18,54 +19,71 @@ thread_local! {
     static BUFFER: Cell<BytesMut> = Cell::default();
 }
 
-/// The segment must hold all entries of the range, and have no known corrupt block. Corruption ends the read, and is not recorded.
-pub(super) fn read(segment: &Segment, blocks: &[Block], read: &Read) -> Option<Vec<Entry>> {
-    let mut found = Vec::new();
-    collect(segment, blocks, read, &mut found);
-    (!found.is_empty()).then_some(found)
+/// A segment without known corrupt blocks that holds an entry.
+pub(super) struct Holder<'a> {
+    pub(super) segment: &'a Segment,
+    pub(super) footer: Arc<Footer>,
+    /// It holds all entries from that one to this one.
+    pub(super) end: EntryId,
 }
 
-fn collect(segment: &Segment, blocks: &[Block], read: &Read, found: &mut Vec<Entry>) -> Option<()> {
-    let blocks_up_to =
-        |id: EntryId| blocks.partition_point(|block| (block.ledger, block.first) <= (read.ledger, id.0));
-    let end = blocks_up_to(read.last);
-    let file = segment.file(true).ok()?;
-    let mut copies = BytesMut::new();
-    let mut wanted = read.first;
-    let mut bytes = 0;
-    while wanted <= read.last {
-        let first_wanted = wanted;
-        let unread = &blocks[blocks_up_to(wanted).checked_sub(1)?..end];
+/// A read continues in further segments, because a ledger may alternate between a bulk file and a sorted segment. Corruption
+/// ends it, and is not recorded.
+pub(super) fn read<'a>(read: &Read, holder_of: impl Fn(EntryId) -> Option<Holder<'a>>) -> Option<Vec<Entry>> {
+    let mut reading =
+        Reading { read, wanted: read.first, found: Vec::new(), bytes: 0, copies: BytesMut::new() };
+    while reading.wanted <= read.last && holder_of(reading.wanted).and_then(|it| reading.piece(&it)).is_some()
+    {
+    }
+    Some(reading.found).filter(|found| !found.is_empty())
+}
+
+struct Reading<'a> {
+    read: &'a Read,
+    wanted: EntryId,
+    found: Vec<Entry>,
+    bytes: usize,
+    copies: BytesMut,
+}
+
+impl Reading<'_> {
+    /// Takes the wanted entries of one disk read. `None` ends the whole read.
+    fn piece(&mut self, Holder { segment, footer, end }: &Holder<'_>) -> Option<()> {
+        let ledger = self.read.ledger;
+        let first = self.wanted;
+        let last = self.read.last.min(*end);
+        let blocks_up_to =
+            |id: EntryId| footer.blocks.partition_point(|it| (it.ledger, it.first) <= (ledger, id.0));
+        let unread = &footer.blocks[blocks_up_to(first).checked_sub(1)?..blocks_up_to(last)];
         let (count, len) = segment.adjacent(unread, PIECE_BYTES).ok()?;
         let mut buffer = BUFFER.take();
         buffer.resize(len.max(PIECE_BYTES), 0);
-        file.read_exact_at(&mut buffer[..len], unread[0].offset).ok()?;
+        segment.file(true).ok()?.read_exact_at(&mut buffer[..len], unread[0].offset).ok()?;
         let piece = buffer.freeze();
-        for block in cut(&piece, &unread[..count]) {
-            let mut entries = open_unverified(&block);
-            entries.skip_to((read.ledger, wanted));
-            while wanted <= read.last
-                && let Some(Some((ledger, entry))) = entries.next()
-            {
-                bytes += entry.payload.len();
-                let has_room = bytes <= read.bytes_max || found.is_empty();
-                if !has_room || (ledger, entry.id) != (read.ledger, wanted) || !entry.verify(ledger) {
-                    return None;
-                }
-                if copies.capacity() < entry.payload.len() {
-                    copies = BytesMut::with_capacity(entry.payload.len().max(COPIES_BYTES));
-                }
-                // A slice would keep the skipped entries in memory.
-                copies.extend_from_slice(&entry.payload);
-                found.push(Entry { payload: copies.split().freeze().into(), ..entry });
-                wanted = read.skipped.next_wanted(read.first, wanted);
-                entries.skip_to((read.ledger, wanted));
-            }
-        }
-        if wanted == first_wanted {
-            return None;
-        }
+        let taken = cut(&piece, &unread[..count]).try_for_each(|block| self.block(&block, last));
         BUFFER.set(piece.try_into_mut().ok().filter(|it| it.len() <= PIECE_BYTES).unwrap_or_default());
+        taken.filter(|()| self.wanted > first)
     }
-    Some(())
+
+    fn block(&mut self, block: &Bytes, last: EntryId) -> Option<()> {
+        let read = self.read;
+        let mut entries = open_unverified(block);
+        while self.wanted <= last {
+            entries.skip_to((read.ledger, self.wanted));
+            let Some(Some((ledger, entry))) = entries.next() else { break };
+            self.bytes += entry.payload.len();
+            let has_room = self.bytes <= read.bytes_max || self.found.is_empty();
+            if !has_room || (ledger, entry.id) != (read.ledger, self.wanted) || !entry.verify(ledger) {
+                return None;
+            }
+            if self.copies.capacity() < entry.payload.len() {
+                self.copies = BytesMut::with_capacity(entry.payload.len().max(COPIES_BYTES));
+            }
+            // A slice would keep the skipped entries in memory.
+            self.copies.extend_from_slice(&entry.payload);
+            self.found.push(Entry { payload: self.copies.split().freeze().into(), ..entry });
+            self.wanted = read.skipped.next_wanted(read.first, self.wanted);
+        }
+        Some(())
+    }
 }

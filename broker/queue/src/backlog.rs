@@ -56,6 +56,17 @@ impl<C> Backlog<C> {
         self.lanes.get(&lane).is_some_and(|indexes| indexes.contains(index))
     }
 
+    pub(crate) fn len_of(&self, lane: Lane) -> u64 {
+        self.lanes.get(&lane).map_or(0, RoaringTreemap::len)
+    }
+
+    /// Whether the lane has more than is cached, and the cache has less than one load and room for another.
+    pub(crate) fn runs_low(&self, lane: Lane, load: usize) -> bool {
+        self.cached_bytes < CACHE_BYTES_MAX / 8 * 3
+            && self.cache.len() < load
+            && self.len_of(lane) > self.cache.len() as u64
+    }
+
     pub(crate) fn lane_of(&self, index: u64) -> Option<Lane> {
         self.lanes.iter().find(|(_, indexes)| indexes.contains(index)).map(|(lane, _)| *lane)
     }
@@ -101,6 +112,11 @@ impl<C> Backlog<C> {
         {
             self.take(last);
         }
+    }
+
+    pub(crate) fn evict(&mut self, is_unwanted: impl Fn(&Message<C>) -> bool) {
+        let evicted = self.cache.extract_if(.., |_, (message, _)| is_unwanted(message));
+        self.cached_bytes -= evicted.map(|(_, (it, _))| it.bytes + OVERHEAD).sum::<usize>();
     }
 
     pub(crate) fn evict_old(&mut self) {

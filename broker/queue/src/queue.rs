@@ -219,12 +219,19 @@ impl<S: Sink> Queue<S> {
             let followers = self.keys.run(index).into_iter().flatten().skip(1).copied();
             std::iter::once(index).chain(followers.take_while(|it| self.attempts.is_ready(*it)))
         };
-        let all = lane.into_iter().flatten().flat_map(with_followers).take(WANTED_MAX);
-        all.filter(|index| self.backlog.cached(*index).is_none()).collect()
+        let all = lane.into_iter().flatten().flat_map(with_followers);
+        all.filter(|index| self.backlog.cached(*index).is_none()).take(WANTED_MAX).collect()
     }
 
     /// Caches messages that were read again, if they still wait. The first one always fits.
     pub fn fill(&mut self, messages: impl IntoIterator<Item = Message<S::Content>>) {
+        if let (Priorities::Strict(_), Some(lane @ Lane::Ready(priority))) =
+            (self.policy.priorities, self.wanted)
+            && self.backlog.len_of(lane) > WANTED_MAX as u64
+        {
+            // Lower priorities wait for many further loads, and would leave each of them little room.
+            self.backlog.evict(|message| message.attributes.priority < priority);
+        }
         self.backlog.make_room();
         for it in messages {
             let is_in_wanted_lane = self.wanted.is_some_and(|lane| self.backlog.is_in(lane, it.index));
@@ -432,14 +439,20 @@ impl<S: Sink> Queue<S> {
         }
         self.expiry_ms = NEVER;
         self.run = None;
+        let earlier_deliveries = self.deliveries;
         let need = (0..STEPS_MAX).find_map(|_| self.step(now_ms, charge).err()).unwrap_or(Need::Turn);
         let is_weighted = matches!(self.policy.priorities, Priorities::Weighted(_));
-        let scans_ahead = is_weighted && self.supply.unscanned > 0 && self.deliveries > 0;
-        self.send_dead_letters().unwrap_or(if need == Need::Nothing && scans_ahead {
-            Need::ScanAhead
-        } else {
-            need
-        })
+        let runs_low = |lane| self.backlog.runs_low(lane, WANTED_MAX);
+        let need = match need {
+            Need::Nothing if is_weighted && self.supply.unscanned > 0 && self.deliveries > 0 => {
+                Need::ScanAhead
+            }
+            Need::Nothing if self.deliveries > earlier_deliveries && self.wanted.is_some_and(runs_low) => {
+                Need::LoadAhead
+            }
+            need => need,
+        };
+        self.send_dead_letters().unwrap_or(need)
     }
 
     fn exceeds_limit(&self) -> bool {

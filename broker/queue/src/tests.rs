@@ -67,7 +67,7 @@ impl Host {
                         self.scanned = index + 1;
                     }
                 }
-                Need::Load => self
+                Need::Load | Need::LoadAhead => self
                     .queue
                     .fill(Vec::from_iter(self.queue.wanted().into_iter().take(2).map(|it| self.read(it)))),
                 _ => break,
@@ -84,6 +84,26 @@ impl Host {
 
 fn credit(messages: u32) -> Demand {
     Demand { messages, bytes: 1000, ..Demand::default() }
+}
+
+#[test]
+fn a_long_lane_of_a_high_priority_is_loaded_ahead_and_gets_the_whole_cache() {
+    let mut queue = Queue::new(Policy { priorities: Priorities::Strict(1), ..Policy::default() }, None);
+    let message = |index| Message {
+        index,
+        attributes: Attributes { priority: u8::from(index >= 5000), ..Attributes::default() },
+        key: None,
+        bytes: 1000,
+        content: index,
+    };
+    let sent = Sent::default();
+    (0..10_000).for_each(|index| queue.insert(message(index)));
+    queue.consumers.add((0, 0), Demand { bytes: 1 << 30, ..credit(900) }, Client(0, sent.clone()));
+    assert_eq!(queue.advance(0, &mut |_| true), Need::Load);
+    queue.fill(queue.wanted().into_iter().map(message));
+    assert_eq!((queue.advance(0, &mut |_| true), sent.borrow().len()), (Need::LoadAhead, 900));
+    assert_eq!(queue.wanted(), Vec::from_iter(6000..7000));
+    assert_eq!(queue.advance(0, &mut |_| true), Need::Nothing, "only deliveries cause it");
 }
 
 #[test]

@@ -249,6 +249,8 @@ pub enum Need {
     ScanAhead,
     /// It needs the content of [`super::Queue::wanted`].
     Load,
+    /// It will soon need that content, but does not wait for it.
+    LoadAhead,
     /// It would deliver a message beyond [`Supply::horizon`].
     Horizon,
     /// It would deliver a message, but is paused.

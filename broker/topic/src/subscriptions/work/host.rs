@@ -264,7 +264,7 @@ impl Work {
                 }
             }
             (None, Need::Scan | Need::ScanAhead) => self.loader.scan(turn, &mut self.source),
-            (None, Need::Load) => self.loader.load(turn, &self.source, &mut self.queue),
+            (None, Need::Load | Need::LoadAhead) => self.loader.load(turn, &self.source, &mut self.queue),
             (None, _) => return false,
         }
         true
@@ -291,7 +291,7 @@ impl Work {
     /// Answers the polls and inquiries that need not wait, and runs the timers.
     fn finish_turn(&mut self, turn: &mut QueueTurn<'_>, need: Need, now: Now) {
         let error = turn.sub.read_backoff.wait_reason().filter(|_| matches!(need, Need::Scan | Need::Load));
-        let is_settled = error.is_some() || matches!(need, Need::Nothing | Need::ScanAhead);
+        let is_settled = error.is_some() || matches!(need, Need::Nothing | Need::ScanAhead | Need::LoadAhead);
         self.is_settled = is_settled && error.is_none();
         let is_paused = need == Need::Resume && self.is_paused;
         self.queue.end_polls((is_settled || is_paused).then_some(now.wall_ms), error.as_deref());
