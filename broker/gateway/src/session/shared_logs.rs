@@ -27,7 +27,7 @@ impl Session {
     /// The size limit that a topic's policies set for one entry.
     #[must_use]
     pub fn message_size_max(&self, name: &TopicName) -> Option<u64> {
-        self.core.topics.context.policies.resolve(name).message_size_max
+        self.core.topics.context.policies.message_size_max(name)
     }
 
     /// Whether retention or compaction keeps a topic's entries when no subscription needs them.

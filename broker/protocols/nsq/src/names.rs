@@ -2,13 +2,20 @@
 
 use geminga_broker_rules::escaped_topic;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName, percent_decode};
+use std::sync::Arc;
 
 const LENGTH_MAX: usize = 64;
 const EPHEMERAL: &str = "#ephemeral";
 
 /// A valid name of a topic or channel.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, serde::Serialize)]
-pub(crate) struct Name(Box<str>);
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Name(Arc<str>);
+
+impl serde::Serialize for Name {
+    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.serialize_str(&self.0)
+    }
+}
 
 impl Name {
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {

@@ -56,6 +56,11 @@ impl PolicyResolver {
         self.resolve_records(name, &Records::of(&self.namespaces, name))
     }
 
+    /// [`TopicPolicies::message_size_max`] alone, which costs far less.
+    pub fn message_size_max(&self, name: &TopicName) -> Option<u64> {
+        positive(self.namespaces.topic_record(&name.base())?.policies.max_message_size)
+    }
+
     /// The policies that a topic would have with these records.
     pub fn preview(
         &self,

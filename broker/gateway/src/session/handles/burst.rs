@@ -31,7 +31,8 @@ impl Place {
 pub(super) struct Burst {
     pub(super) partition: Option<u32>,
     messages: Vec<Message>,
-    bytes_left: usize,
+    pub(super) bytes_max: usize,
+    bytes: usize,
     call: oneshot::Sender<Result<Call>>,
     stored: Stored,
 }
@@ -43,7 +44,7 @@ impl Burst {
             let call = queued.await.map_err(|_| GatewayError::not_ready())??;
             Ok(call.published().await?.index)
         };
-        Self { partition, messages: Vec::new(), bytes_left: bytes_max, call, stored: stored.boxed().shared() }
+        Self { partition, messages: Vec::new(), bytes_max, bytes: 0, call, stored: stored.boxed().shared() }
     }
 
     /// Only messages with the same key share an entry, because ordered dispatch goes by the entry's key.
@@ -51,16 +52,16 @@ impl Burst {
         let fits = |first: &Message| {
             messages.iter().all(|it| it.key == first.key && it.deliver_at_ms == first.deliver_at_ms)
         };
-        size(messages) <= self.bytes_left && self.messages.first().is_some_and(fits)
+        self.messages.first().is_some_and(fits) && self.bytes + size(messages) <= self.bytes_max
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes_left == 0
+        self.bytes >= self.bytes_max
     }
 
     pub(super) fn add(&mut self, messages: impl AsRef<[Message]> + IntoIterator<Item = Message>) -> Place {
         let place = Place { stored: self.stored.clone(), messages_before: self.messages.len() as u64 };
-        self.bytes_left = self.bytes_left.saturating_sub(size(messages.as_ref()));
+        self.bytes += size(messages.as_ref());
         self.messages.extend(messages);
         place
     }

@@ -58,8 +58,9 @@ impl Publisher {
         let mut bursts = self.0.bursts.lock();
         let earlier = bursts.iter().position(|it| it.partition == partition);
         let at = earlier.filter(|at| bursts[*at].has_room_for(messages.as_ref())).unwrap_or_else(|| {
+            let bytes_max = bursts.first().map_or_else(|| self.0.burst_bytes_max(), |it| it.bytes_max);
             earlier.into_iter().for_each(|at| self.0.close(bursts.swap_remove(at)));
-            bursts.push(Burst::new(partition, self.0.burst_bytes_max()));
+            bursts.push(Burst::new(partition, bytes_max));
             bursts.len() - 1
         });
         let place = bursts[at].add(messages);

@@ -1,8 +1,9 @@
 //! Splits the bytes of a client into commands.
 
 use super::batch::{BatchDecoder, SIZE_BYTES, peek_size};
-use super::command::Command;
+use super::command::{Command, Publish};
 use crate::error::{Code, ProtocolError};
+use crate::names::Name;
 use bytes::{Buf as _, Bytes, BytesMut};
 
 const MAGIC: &[u8; 4] = b"  V2";
@@ -16,11 +17,13 @@ pub(crate) struct Decoder {
     /// A command whose body has not fully arrived.
     partial: Option<Command>,
     batch: Option<BatchDecoder>,
+    /// The topic of the last publish.
+    topic: Option<Name>,
 }
 
 impl Decoder {
     pub(crate) fn new(message_max: usize) -> Self {
-        Self { message_max, has_magic: false, partial: None, batch: None }
+        Self { message_max, has_magic: false, partial: None, batch: None, topic: None }
     }
 
     /// The command whose body is arriving, so that the caller can refuse it before buffering the body.
@@ -39,7 +42,7 @@ impl Decoder {
             self.has_magic = true;
         }
         if self.partial.is_none() {
-            self.partial = take_line(input)?;
+            self.partial = self.take_command(input)?;
         }
         let max = self.message_max;
         let completed = match &mut self.partial {
@@ -55,6 +58,31 @@ impl Decoder {
             _ => Some(()),
         };
         Ok(completed.and_then(|()| self.partial.take()))
+    }
+
+    /// A `PUB` to the same topic as before shares its name.
+    fn take_command(&mut self, input: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {
+        let after_pub = |topic: &Name| {
+            Some(
+                input
+                    .strip_prefix(b"PUB ")?
+                    .strip_prefix(topic.as_str().as_bytes())?
+                    .strip_prefix(b"\n")?
+                    .len(),
+            )
+        };
+        if let Some(topic) = &self.topic
+            && let Some(rest) = after_pub(topic)
+        {
+            input.advance(input.len() - rest);
+            let publish = Publish { topic: topic.clone(), delay: None, is_batch: false, bodies: Vec::new() };
+            return Ok(Some(Command::Publish(publish)));
+        }
+        let command = take_line(input)?;
+        if let Some(Command::Publish(publish)) = &command {
+            self.topic = Some(publish.topic.clone());
+        }
+        Ok(command)
     }
 }
 
