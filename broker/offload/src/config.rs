@@ -75,7 +75,7 @@ pub struct Config {
     /// admin storage rebuild` cannot recover topic names from the bucket.
     pub hide_names: bool,
     /// Size of the in-memory block cache, shared by all topics. Default 192 MiB, at least 16 MiB. The default
-    /// lets up to 11 topics read at once with requests of 16 MiB or more. With less memory or more topics,
+    /// lets up to 11 topics read at once with requests of 9 MiB or more. With less memory or more topics,
     /// requests get smaller and the same bytes cost more. The memory is used once offloaded ledgers are read,
     /// in addition to `read_in_flight_max`: 280 MiB in total by default.
     pub cache: ByteSize,

@@ -109,7 +109,7 @@ impl InFlight {
     }
 
     async fn acquire_from(&self, pool: &Pool, topic: TopicId, bytes: u64) -> Permit {
-        if let Some(permit) = pool.try_acquire(bytes).or_else(|| self.try_acquire(bytes)) {
+        if let Some(permit) = pool.try_acquire(bytes).or_else(|| self.large.try_acquire(bytes)) {
             return permit;
         }
         let _waiting = WaitGuard::begin(self, topic);
@@ -119,12 +119,13 @@ impl InFlight {
 
     /// Reserves `bytes` for read-ahead without waiting. Waiting requests have priority.
     pub(super) fn try_acquire(&self, bytes: u64) -> Option<Permit> {
-        self.large.try_acquire(bytes)
+        self.has_room(bytes).then(|| self.large.try_acquire(bytes)).flatten()
     }
 
-    /// Returns whether [`Self::try_acquire`] would succeed now.
+    /// Returns whether [`Self::try_acquire`] would succeed now. Read-ahead leaves room for a request that another reader
+    /// needs, so that one reader with a slow store cannot stop the others.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        self.large.free.available_permits() >= self.large.units(bytes) as usize
+        self.large.free.available_permits() >= self.large.units(bytes + self.run_max() / 2) as usize
     }
 
     /// Returns the bytes in flight.
@@ -167,7 +168,8 @@ mod tests {
         drop(first);
         let second = second.as_mut().now_or_never().unwrap();
         assert_eq!((all.waits(TopicId(2)), all.waiting()), (false, (0, 1)));
-        assert!(all.try_acquire(6 * MIB).is_some());
+        assert!(all.try_acquire(4 * MIB).is_some());
+        assert!(all.try_acquire(5 * MIB).is_none(), "read-ahead leaves room for another reader");
         drop(second);
         assert_eq!(all.bytes(), 0);
     }

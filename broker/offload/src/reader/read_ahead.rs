@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Maximum read-ahead per reader, in bytes.
 pub const WINDOW_MAX: u64 = 80 << 20;
-/// The size of a request of a reader that may have the whole window, which then holds eight of them.
+/// The size of a request of a reader that may have the whole window, which is then spread over seven or eight connections.
 const PARALLEL_RUN: u64 = 9 << 20;
 /// Maximum bytes returned by one read. This keeps a new reader's first entry fast. It also keeps old entries
 /// that no consumer can take yet from displacing new messages in the broker's memory.
