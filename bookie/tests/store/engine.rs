@@ -349,6 +349,34 @@ async fn a_sparse_read_returns_the_wanted_entries_up_to_a_corrupt_one() {
 }
 
 #[tokio::test]
+async fn a_sparse_read_continues_in_the_next_segment_until_an_entry_is_missing() {
+    let mut config = config(Path::new("/sim"));
+    config.ballast = 0;
+    let tasks = TaskGroup::new();
+    let bookie = Bookie::open(config, Arc::new(SimDisk::new()), SystemClock::shared(), &tasks).unwrap();
+    for (segments, ids) in (1..).zip([0..10, 10..20, 25..40]) {
+        bookie.store_copies(LedgerId(1), ids.map(|id| entry(1, id, 900)).collect()).await.unwrap();
+        bookie.flush_soon();
+        shows(&bookie, |figures| figures.segments == segments).await;
+    }
+    let (skipped, _) = Skipped::between(&[1, 9, 10, 19, 26, 41].map(EntryId));
+    let read = Read {
+        ledger: LedgerId(1),
+        first: EntryId(1),
+        last: EntryId(41),
+        bytes_max: 1 << 20,
+        class: ReadClass::CatchUp,
+        skipped,
+    };
+    assert_eq!(
+        bookie.read(read).await,
+        ReadAnswer::Found([1, 9, 10, 19, 26].map(|id| entry(1, id, 900)).into())
+    );
+    tasks.stop();
+    assert_eq!(tasks.join(Duration::from_secs(10)).await, Vec::<String>::new());
+}
+
+#[tokio::test]
 async fn corruption_found_by_a_read_is_recorded_and_repaired_by_copies() {
     let disk = SimDisk::new();
     let mut config = config(Path::new("/sim"));

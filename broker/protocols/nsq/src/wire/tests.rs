@@ -33,6 +33,18 @@ fn every_command_is_parsed() {
 }
 
 #[test]
+fn a_publish_does_not_depend_on_the_previous_one() {
+    let lines = ["PUB t\n", "PUB t\r\n", "PUB tt\n", "PUB t x\n", "DPUB t 5\n"];
+    let commands =
+        |lines: &[&str]| decode(format!("  V2{}\0\0\0\x01b", lines.join("\0\0\0\x01b")).as_bytes()).unwrap();
+    for first in lines {
+        for second in lines {
+            assert_eq!(commands(&[first, second])[1..], commands(&[second]), "{first:?} {second:?}");
+        }
+    }
+}
+
+#[test]
 fn limits_apply_before_the_body_arrives() {
     for (bytes, code) in [
         (&b"PUB t\n\0\0\0\x65"[..], Code::BAD_MESSAGE),
