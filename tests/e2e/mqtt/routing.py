@@ -14,12 +14,16 @@ def request(rest: Rest, namespace: str, active: int) -> None:
     rest("PUT", f"namespaces/{namespace}/property/mqtt.active-partitions/{active}")
 
 
+def stored(rest: Rest, namespace: str) -> Any:
+    return json.loads(rest("GET", f"persistent/{namespace}/mqtt/properties").get("mqtt.routing", "{}"))
+
+
 def change(rest: Rest, namespace: str, active: int) -> None:
     """The topic must exist."""
 
     def is_done() -> bool:
-        stored = json.loads(rest("GET", f"persistent/{namespace}/mqtt/properties").get("mqtt.routing", "{}"))
-        return bool(stored.get("active") == active and not stored["is_changing"])
+        routing = stored(rest, namespace)
+        return bool(routing.get("active") == active and not routing["is_changing"])
 
     request(rest, namespace, active)
     wait_until(is_done, f"{active} partitions are active")

@@ -82,6 +82,8 @@ pub(super) async fn subscribe(
             if unshared.is_empty() { None } else { Some(cx.shard.follow(&cx.log).await?) },
         ))
     };
+    // A change of the active partitions may take longer than the timeout.
+    cx.log.routing().await?;
     let started = Instant::now();
     let prepared = cx.shard.deps.core.storage_timer().timeout(PREPARE_TIMEOUT, prepare).await;
     let (mut starts, _following) = prepared.map_err(|_| Reason::Unavailable)??;

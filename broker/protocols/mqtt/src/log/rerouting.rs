@@ -12,7 +12,7 @@
 use super::reader::Reader;
 use super::routing::Routing;
 use super::types::LogError;
-use super::wire::{Request, Response};
+use super::wire::{IndexedEntry, Request, Response};
 use crate::format::decode;
 use futures::future::try_join_all;
 use geminga_broker_catalog::Namespaces;
@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// The time for brokers to see a change, and for their appends to arrive. A later append disconnects its client.
 const GRACE: Duration = Duration::from_secs(1);
+/// Pages of retained messages are imported together up to this size, because each import waits for storage.
+const IMPORT_BYTES: usize = 1 << 20;
 
 pub(super) struct Rerouting<'a> {
     pub(super) namespaces: &'a Namespaces,
@@ -86,20 +88,32 @@ impl Rerouting<'_> {
 
     async fn copy_retained(&self, source: usize) -> Result<(), LogError> {
         let mut after = None;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         loop {
             let page = self.ask(source, Request::ExportRetained { after }).await?;
-            let target_of = |entry| Some(self.current.partition_of(&decode(entry)?.topic) as usize);
-            let targets: Vec<_> = page.entries.iter().map(|it| target_of(&it.entry)).collect();
-            let part_for = |target| {
-                let own = page.entries.iter().zip(&targets).filter(|(_, of)| **of == Some(target));
-                Response { entries: own.map(|(entry, _)| entry.clone()).collect(), ..Response::default() }
-            };
-            self.import(source, part_for).await?;
+            let page_bytes = page.encoded_len();
+            if bytes + page_bytes > IMPORT_BYTES {
+                self.import_retained(source, &std::mem::take(&mut entries)).await?;
+                bytes = 0;
+            }
+            bytes += page_bytes;
+            entries.extend(page.entries);
             after = page.resume;
             if after.is_none() {
-                return Ok(());
+                return self.import_retained(source, &entries).await;
             }
         }
+    }
+
+    async fn import_retained(&self, source: usize, entries: &[IndexedEntry]) -> Result<(), LogError> {
+        let target_of = |entry| Some(self.current.partition_of(&decode(entry)?.topic) as usize);
+        let targets: Vec<_> = entries.iter().map(|it| target_of(&it.entry)).collect();
+        let part_for = |target| {
+            let own = entries.iter().zip(&targets).filter(|(_, of)| **of == Some(target));
+            Response { entries: own.map(|(entry, _)| entry.clone()).collect(), ..Response::default() }
+        };
+        self.import(source, part_for).await
     }
 
     /// A client may repeat a message under any name, so every active partition needs all sequences.
