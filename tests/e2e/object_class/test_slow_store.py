@@ -104,6 +104,9 @@ def test_explain_names_the_settings_of_a_kafka_producer_that_waits_for_its_reque
         topic = kafka.topic(1)
         # The defaults of the Java client.
         producer = kafka.producer(max_in_flight=5, batch_size=16_384)
+        idle = kafka.producer()
+        idle.produce(topic, b"once")
+        idle.flush()
 
         def explained_under_load():
             for _ in range(3000 - len(producer)):

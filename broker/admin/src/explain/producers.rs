@@ -112,7 +112,7 @@ fn window_is_full(facts: &Facts) -> Option<Finding> {
     let text = format!(
         "Kafka producers are limited by their own {REQUESTS_IN_FLIGHT} requests in flight \
          (max.in.flight.requests.per.connection), which each wait for the object store. A batch has {} on average. Set \
-         batch.size=1000000 and linger.ms=25 in the client, or use more partitions.",
+         batch.size=1000000 and linger.ms=25 in the client. More partitions help only the Java client.",
         size(batch_bytes)
     );
     Some(finding("kafka_requests_in_flight", Info, text, None))
