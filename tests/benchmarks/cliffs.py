@@ -1,7 +1,7 @@
 """Compares the server's CPU time per message in a large and a small case of workloads whose cost must not grow.
 
-Each case has its own standalone server, and the two alternate after a warm-up. A second table has two workloads with other
-targets. A missed target does not fail the command. Needs Linux, Go, curl, and a JDK 17 or newer with Maven.
+Each case has its own standalone server, and the two alternate after a warm-up. A second table has the workloads with other
+targets. A missed target does not fail the command. Needs Linux, Cargo, Go, curl, and a JDK 17 or newer with Maven.
 """
 
 import subprocess
@@ -23,10 +23,10 @@ from harness.waiting import wait_until
 
 from . import apache_kafka, cold_starts, geminga, machine
 from .comparison import main, row
-from .plan import SHORT, SMOKE, Plan
+from .plan import FULL, SHORT, SMOKE, Plan
 from .service import Service
 
-PLAN = replace(SHORT, rounds=5, disk_gb=15)
+PLAN = replace(SHORT, rounds=5, tiered_messages=FULL.tiered_messages, disk_gb=15)
 # `--smoke` divides all sizes by this.
 SMOKE_DIVISOR = 100
 BINDING_CONNECTIONS = 16

@@ -9,13 +9,14 @@ from statistics import median
 
 import pika
 
-from e2e.tiering.s3 import KEYS, S3
-from harness import tools
+from e2e.tiering.s3 import KEYS, S3, tiering
+from harness import cargo, tools
 from harness.ports import host_and_port
 
 from . import geminga, load, tiered
 from .comparison import row
 from .figures import number
+from .offload_readback import Shaper
 from .plan import SMOKE, Plan
 
 PRIORITIES, PRIORITY_RATIO_MAX = 10, 2
@@ -23,6 +24,8 @@ PRIORITIES, PRIORITY_RATIO_MAX = 10, 2
 BACKLOGS = {500_000: 3, 5_000_000: 1}
 QUEUES, OVERVIEW_SECONDS_MAX = 5000, 0.5
 GETS, GET_BYTES, OFFLOAD_RATIO_MIN = 8, 16 << 20, 0.7
+# A quarter of the speed of S3, so that the store is the limit even on two cores.
+DISTANT = {"first_byte_ms": 120, "mb_s": 20}
 
 
 def drain_microseconds(binary: Path, plan: Plan, root: Path, messages: int, priorities: int) -> float:
@@ -75,7 +78,7 @@ def overview(binary: Path, plan: Plan, root: Path) -> str:
     return f"| The first `/api/overview` with {number(queues)} unloaded queues | {result} | ≤ {OVERVIEW_SECONDS_MAX} s{verdict} |"
 
 
-def parallel_gets(store: S3) -> float:
+def parallel_gets(store: S3, port: int) -> float:
     """Reads all objects in ranges, and returns the MB per second."""
     sizes: dict[str, int] = {name: (store.root / "objects" / name).stat().st_size for name in store.ledger_objects()}
 
@@ -83,7 +86,7 @@ def parallel_gets(store: S3) -> float:
         name, start = part
         login = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(KEYS.values())]
         login += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
-        wanted = ["--range", f"{start}-{start + GET_BYTES - 1}", f"http://127.0.0.1:{store.port}/{name}"]
+        wanted = ["--range", f"{start}-{start + GET_BYTES - 1}", f"http://127.0.0.1:{port}/{name}"]
         subprocess.run(["curl", "--silent", "--fail", "--output", "/dev/null", *login, *wanted], check=True)
 
     parts = [(name, start) for name, size in sizes.items() for start in range(0, size, GET_BYTES)]
@@ -93,17 +96,32 @@ def parallel_gets(store: S3) -> float:
     return sum(sizes.values()) / 1e6 / (time.monotonic() - begun)
 
 
+def read_beside_gets(binary: Path, plan: Plan, config: Path, store: S3, port: int) -> str:
+    """The cells of the result and the target, for the store at `port`."""
+    config.write_text(tiering(port))
+    consumed, fetched = [], []
+    # The first round warms the store up.
+    for _ in range(plan.rounds + 1):
+        fetched.append(parallel_gets(store, port))
+        with geminga.standalone(binary, config.parent, config) as service:
+            consumed.append(tiered.read_back(service, plan)["mb_per_second"])
+    ours, theirs = median(consumed[1:]), median(fetched[1:])
+    verdict = "" if ours >= OFFLOAD_RATIO_MIN * theirs else ", missed"
+    return f"{number(ours)} and {number(theirs)} MB/s: {ours / theirs:.2f} | ≥ {OFFLOAD_RATIO_MIN}{verdict}"
+
+
 def offloaded_history(binary: Path, plan: Plan, root: Path) -> str:
     tools.install_s3_server()
-    directory = Path(tempfile.mkdtemp(dir=root))
-    consumed, fetched = [], []
-    with tiered.offloaded_topic(binary, directory, plan) as (config, store):
-        # The first round warms the store up.
-        for _ in range(plan.rounds + 1):
-            fetched.append(parallel_gets(store))
-            with geminga.standalone(binary, directory, config) as service:
-                consumed.append(tiered.read_back(service, plan)["mb_per_second"])
-    ours, theirs = median(consumed[1:]), median(fetched[1:])
-    result = f"{number(ours)} and {number(theirs)} MB/s: {ours / theirs:.2f}"
-    verdict = "" if ours >= OFFLOAD_RATIO_MIN * theirs else ", missed"
-    return f"| A consumer of offloaded history, and parallel GETs of its objects | {result} | ≥ {OFFLOAD_RATIO_MIN}{verdict} |"
+    with tiered.offloaded_topic(binary, Path(tempfile.mkdtemp(dir=root)), plan) as (config, store):
+        local = read_beside_gets(binary, plan, config, store, store.port)
+        shaper = Shaper(cargo.example("s3_shaper"), store.port)
+        try:
+            shaper.set(**DISTANT)
+            distant = read_beside_gets(binary, plan, config, store, shaper.port)
+        finally:
+            shaper.process.kill()
+            shaper.process.wait()
+    return (
+        f"| A consumer of offloaded history, and parallel GETs of its objects | {local} |\n"
+        f"| The same, if the store's latency and bandwidth are the limit | {distant} |"
+    )

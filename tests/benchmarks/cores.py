@@ -2,8 +2,8 @@
 
 A task or a dedicated thread runs on one core at a time, so its share of its process's CPU time limits how many cores the
 process can use. The nodes get the settings that 16 cores would give them. One cluster logs the CPU time of its tasks. Another
-alternates with a cluster that has the settings of two cores. A missed target does not fail the command.
-Needs Linux, Go, and 20 GB free in TMPDIR.
+alternates with a cluster that has the settings of two cores, and is then sampled for the HTTP/2 library's tasks and for the
+shared locks. A missed target does not fail the command. Needs Linux, Go, `perf` for the samples, and 20 GB free in TMPDIR.
 """
 
 import re
@@ -12,13 +12,14 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from statistics import median
 
 from harness import tools
 from harness.cluster import BROKERS, Cluster
 
-from . import machine
+from . import machine, stacks
 from .comparison import Contender, Flags, alternate, header, main, row
 from .plan import SHORT, Plan
 from .service import Service
@@ -35,6 +36,25 @@ TASK_LINE = re.compile(r'a task has ended task="(.*)" cpu_us=(\d+)')
 INSTANCE = re.compile(r" \S*[\d/].*")
 # These threads run tasks. The names of all others show their job.
 WORKERS = re.compile("tokio-.*")
+# For each process: a task or lock, how many of them it has, and the functions that run in that task or under that lock.
+SAMPLED = {
+    "Broker": [
+        ("task of an HTTP/2 connection", 12, r"h2::client::Conn"),
+        ("task of an HTTP/2 request", 12, r"PipeToSendStream"),
+        ("lock of a queue of adds", 12, r"grpc::(flow_control|adds)::|BookieStream<T>::(offer|take)"),
+        ("lock of the publish budget", 1, r"quota::budget::"),
+        ("lock of the cache's evictions", 1, r"CacheBudget::enforce"),
+        ("lock of the timers", 1, r"runtime::time::(entry|wheel|<impl)"),
+        ("waiting for any lock", 1, r"lock_slow|lock_contended"),
+    ],
+    "Bookie": [
+        ("task of an HTTP/2 connection", 4, r"serve_connection"),
+        ("task of an HTTP/2 response", 4, r"H2Stream"),
+        ("lock of a shard's state", 4, r"shard::Shard\b"),
+        ("lock of a shard's request queue", 4, r"engine::inbox::|Core>::push"),
+        ("waiting for any lock", 1, r"lock_slow|lock_contended"),
+    ],
+}
 
 
 def settings(cores: int) -> dict[str, str]:
@@ -87,13 +107,29 @@ def profile(binary: Path, plan: Plan, root: Path, workload: str) -> Iterator[str
             yield f"| {workload} | {role} | the scheduler, and the HTTP/2 library's own tasks |  | {rest:.1%} |  |"
 
 
+def sampled(nodes: Cluster, contender: Contender) -> Iterator[str]:
+    pids = {"Broker": nodes.pid(BROKERS[0]), "Bookie": nodes.pid(nodes.names("bookie")[0])}
+    yield "| Workload | Process | Kind | Each, on average | All of this kind |\n|---|---|---|--:|--:|"
+    for workload, flags in WORKLOADS.items():
+        try:
+            samples = stacks.sample(list(pids.values()), partial(contender.run, flags))
+        except OSError as error:
+            yield f"| {workload} | | not sampled: {error} | | |"
+            continue
+        for role, pid in pids.items():
+            for kind, count, functions in SAMPLED[role]:
+                share = stacks.share(samples[pid], functions)
+                yield f"| {workload} | {role} | {kind} | {share / count:.1%} | {share:.1%} |"
+
+
 def costs(binary: Path, plan: Plan, root: Path) -> Iterator[str]:
-    with cluster(binary, root, settings(16)) as (_, large), cluster(binary, root, settings(2)) as (_, small):
+    with cluster(binary, root, settings(16)) as (nodes, large), cluster(binary, root, settings(2)) as (_, small):
         pair = [Contender("As for 16 cores", large, plan, CLIENT), Contender("As for 2 cores", small, plan, CLIENT)]
         for contender in pair:
             contender.run(WORKLOADS["1 KiB, batched"])
         alternate(pair, WORKLOADS, plan.rounds)
-    yield header(pair)
+        yield from sampled(nodes, pair[0])
+    yield f"\n{header(pair)}"
     for workload in WORKLOADS:
         ours, theirs = ([1e6 / sample["per_cpu_second"] for sample in contender.samples[workload]] for contender in pair)
         is_met = median(ours) <= COST_RATIO_MAX * median(theirs)

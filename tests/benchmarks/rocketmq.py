@@ -32,6 +32,8 @@ WORKLOADS: dict[str, Flags] = {
     "1 KiB": {"topic": "sent", "size": 1024, "consumers": 0},
     "1 KiB, with consumers": {"topic": "consumed", "size": 1024, "consumers": 2},
 }
+# Messages with different keys share no entry.
+REMOTING_WORKLOADS: dict[str, Flags] = {**WORKLOADS, "1 KiB, distinct keys": {"topic": "keyed", "size": 1024, "consumers": 0}}
 # Compiler threads must not exit, because their CPU time is subtracted.
 SERVER_OPTIONS = ["-Xms2g", "-Xmx2g", "-XX:+UseG1GC", "-XX:+AlwaysPreTouch", "-XX:-UseDynamicNumberOfCompilerThreads"]
 CLIENT_OPTIONS = ["-Xms1g", "-Xmx1g", "-XX:+UseParallelGC"]
@@ -74,22 +76,23 @@ def compare(binary: Path, plan: Plan, root: Path) -> str:
 
 def compare_with(name: str, binary: Path, plan: Plan, root: Path) -> str:
     root.mkdir()
+    workloads = WORKLOADS if name == "gRPC" else REMOTING_WORKLOADS
     with (
         geminga.standalone(binary, root, protocol="rocketmq") as ours,
         apache_rocketmq.standalone(root, SERVER_OPTIONS, {}, {}) as (theirs, their_admin),
         program(root, CLIENT_OPTIONS, "Throughput", client=name) as client,
     ):
         for admin in (GemingaAdmin(lambda method, path, body: ours.request(method, f"/admin/v2/{path}", body)), their_admin):
-            for topic in (str(flags["topic"]) for flags in WORKLOADS.values()):
+            for topic in (str(flags["topic"]) for flags in workloads.values()):
                 admin.group(topic, admin.topic(topic))
         if name != "gRPC":
             theirs = replace(theirs, url=f"rocketmq://{their_admin.name_server}")
         pair: list[Contender] = [JavaContender(*each, plan, client=client) for each in (("Geminga", ours), ("RocketMQ", theirs))]
         for contender in [pair[1]] * (1 if plan is SMOKE else WARM_UP_ROUNDS) + [pair[0]]:
-            for flags in WORKLOADS.values():
+            for flags in workloads.values():
                 rate = contender.run(flags)["per_cpu_second"]
                 print(f"warm-up: {contender.name}: {rate:.0f} messages {flags['topic']} per CPU-second", file=sys.stderr)
-        alternate(pair, WORKLOADS, plan.rounds)
+        alternate(pair, workloads, plan.rounds)
         method = f"Client {name}. Apache RocketMQ {tools.ROCKETMQ_VERSION} with a heap of 2 GB. Medians of {plan.rounds} rounds."
         return f"{method} CPU time is the server's.\n\n{table(pair, 'per_cpu_second', CPU_TARGET_RATIOS[name])}"
 

@@ -9,7 +9,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from .tools import REPOSITORY, output
+from .tools import REPOSITORY, TARGET, output
 
 # The server is the build of `cargo run`. It has no test features.
 SERVER = ["build", "--locked"]
@@ -62,6 +62,11 @@ def build(title: str, *arguments: str) -> list[Any]:
         raise RuntimeError(f"cargo exited with {process.returncode}")
     print(f"ok    {title} ({time.monotonic() - begun:.0f} s)", flush=True)
     return artifacts
+
+
+def example(name: str) -> Path:
+    build(f"build the example {name}", "build", f"--example={name}", *WORKSPACE)
+    return TARGET / "debug/examples" / name
 
 
 def warnings(*arguments: str) -> list[str]:

@@ -45,8 +45,7 @@ def binary(is_reference: bool) -> str:
 @pytest.fixture(scope="session")
 def audit() -> str:
     """The program that checks the copies of all ledgers."""
-    cargo.build("build the example audit", "build", "--example=audit", *cargo.WORKSPACE)
-    return str(tools.TARGET / "debug/examples/audit")
+    return str(cargo.example("audit"))
 
 
 @pytest.fixture(scope="session")

@@ -16,6 +16,8 @@ import org.apache.rocketmq.common.message.Message;
 public final class Throughput implements SendCallback {
     /** The limit of unanswered sends or, with consumers, of messages that they have not received. */
     private static final int WINDOW = 256;
+    /** Each message to this topic has its own key. */
+    private static final String KEYED_TOPIC = "keyed";
 
     private final Semaphore window = new Semaphore(WINDOW);
     private final DefaultMQProducer producer;
@@ -64,7 +66,11 @@ public final class Throughput implements SendCallback {
         long count = 0;
         for (long end = System.nanoTime() + (long) (seconds * 1e9); count < WINDOW || System.nanoTime() < end; count++) {
             acquire(1);
-            producer.send(new Message(topic, body), this);
+            Message message = new Message(topic, body);
+            if (topic.equals(KEYED_TOPIC)) {
+                message.setKeys("order-" + count);
+            }
+            producer.send(message, this);
         }
         acquire(WINDOW);
         window.release(WINDOW);
