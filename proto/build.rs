@@ -3,7 +3,7 @@
 //!
 //! The schemas are compiled by the protox library, so the build needs no `protoc` and no generated file is
 //! checked in. Every `bytes` field becomes `Bytes`. The sub-commands of Pulsar's `BaseCommand` are boxed:
-//! there are about sixty, only one is ever set, and unboxed they would take 4.5 kB.
+//! there are about seventy, only one is ever set, and unboxed they would take over 5 kB.
 
 use std::{error::Error, fs, path::PathBuf};
 

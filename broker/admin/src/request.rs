@@ -53,16 +53,18 @@ fn form_decode(text: &str) -> Option<String> {
     percent_decode(&text.replace('+', " "))
 }
 
-/// Parses a query, or the body of an HTML form.
-fn parse_fields(text: &str) -> Result<BTreeMap<String, String>, RestError> {
+/// Parses a query, or the body of an HTML form. A name can occur several times.
+fn parse_pairs(text: &str) -> Result<Vec<(String, String)>, RestError> {
     let field = |pair: &str| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         form_decode(key).zip(form_decode(value))
     };
     let fields: Option<Vec<_>> = text.split('&').filter(|pair| !pair.is_empty()).map(field).collect();
-    fields
-        .map(|fields| fields.into_iter().collect_map())
-        .ok_or_else(|| RestError::bad_request("invalid percent-encoding in the query string"))
+    fields.ok_or_else(|| RestError::bad_request("invalid percent-encoding in the query string"))
+}
+
+fn parse_fields(text: &str) -> Result<BTreeMap<String, String>, RestError> {
+    Ok(parse_pairs(text)?.into_iter().collect_map())
 }
 
 /// Splits a path. Empty segments are dropped, as in Pulsar; the Go client's tests send doubled slashes.
@@ -149,6 +151,12 @@ impl Request {
 
     pub(super) fn query(&self, parameter: Query) -> Option<&str> {
         self.query_text(parameter.name)
+    }
+
+    /// All values of a query parameter that may be repeated.
+    pub(super) fn query_values(&self, parameter: Query) -> Result<Vec<String>, RestError> {
+        let pairs = parse_pairs(self.uri.query().unwrap_or(""))?.into_iter();
+        Ok(pairs.filter(|(name, _)| name == parameter.name).map(|(_, value)| value).collect())
     }
 
     pub(super) fn query_text(&self, name: &str) -> Option<&str> {

@@ -9,6 +9,7 @@ mod partitions;
 mod quotas;
 mod replication;
 mod routing;
+mod scalable;
 mod schemas;
 mod settings;
 mod unattended;

@@ -70,13 +70,18 @@ impl<K: 'static> Feed<K> {
         self.0.read().iter().for_each(|observer| observer(item));
     }
 
+    /// From now on, calls `observer` with each change. It must not wait.
+    pub(crate) fn observe(&self, observer: impl Fn(&K) + Send + Sync + 'static) {
+        self.0.write().push(Box::new(observer));
+    }
+
     /// From now on, adds the result of `select` for each change to `changes`.
     pub fn forward<T: Ord + Send + 'static>(&self, changes: &Arc<Changes<T>>, select: fn(&K) -> Option<T>) {
         let changes = Arc::downgrade(changes);
-        self.0.write().push(Box::new(move |item| {
+        self.observe(move |item| {
             if let Some(changes) = changes.upgrade() {
                 changes.extend(select(item));
             }
-        }));
+        });
     }
 }

@@ -16,6 +16,7 @@
 //! | [`kafka_configs`], `cleanup` | topic configs, and the retention and compaction that they ask for |
 //! | `topic_directory` | the identity and settings of all topics of a namespace, in memory |
 //! | `topic_lists` | watches of a namespace's topic list, shared by all clients |
+//! | [`scalable`], `partition_watches` | partitioned topics as Pulsar's v5 API sees them; watches of their counts and properties |
 //! | `record_cache` | in-memory copies of records, updated by watches and local writes |
 //! | `codec`, [`lenient_json`] | the versioned stored format; JSON parsing that is as lenient as Pulsar's |
 //!
@@ -39,12 +40,14 @@ mod listing;
 pub mod mirrors;
 mod name_pattern;
 mod namespace_acls;
+mod partition_watches;
 mod partitioned;
 mod policies;
 mod policy_values;
 mod record_cache;
 mod registry;
 pub mod reserved;
+pub mod scalable;
 mod secrets;
 mod tenant_limit;
 mod topic_directory;
@@ -65,6 +68,7 @@ pub use error::NamespaceError;
 pub use listing::{DomainMode, Pattern, PatternError, filter_topics, is_listed, topics_hash};
 pub use name_pattern::{Classes, NamePattern, NamePatternError, with_ascii_classes};
 pub use namespace_acls::{AclPattern, NamespaceAcls};
+pub use partition_watches::{PartitionCount, PartitionWatches, ScalableList};
 pub use partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 pub use policies::{AuthAction, AuthPolicies, Policies, SubscriptionAuthMode, SubscriptionTypeName, Tenant};
 pub use policy_values::{

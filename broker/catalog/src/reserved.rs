@@ -30,6 +30,9 @@ pub const MQTT_ROUTING_PROPERTY: &str = "mqtt.routing";
 /// The namespace property with which an administrator sets how many partitions MQTT writes to.
 pub const MQTT_ACTIVE_PROPERTY: &str = "mqtt.active-partitions";
 
+/// A partitioned topic has this property while its subscriptions are copied to new partitions.
+pub const GROWING_PROPERTY: &str = "geminga.growing";
+
 /// The topic in which a namespace's RocketMQ transactions wait for their commit. Only administrators may use it.
 pub const HALF_MESSAGE_TOPIC: &str = "__rocketmq-half";
 
@@ -99,16 +102,19 @@ pub enum Table {
     AmqpTopology = 4,
     /// The members and queue locks of RocketMQ's Remoting groups.
     RocketMqGroups = 5,
+    /// The stream and checkpoint consumers of Pulsar's v5 API.
+    PulsarGroups = 6,
 }
 
 impl Table {
     /// All tables. A split must keep their rows whether or not their protocols run.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::KafkaGroups,
         Self::KafkaTransactions,
         Self::MqttSessions,
         Self::AmqpTopology,
         Self::RocketMqGroups,
+        Self::PulsarGroups,
     ];
 }
 

@@ -8,7 +8,7 @@ use crate::mirrors::MirrorControl;
 use crate::size_limits::SizeLimits;
 use geminga_bookie_client::ledgers::StoreFailure;
 use geminga_broker_auth::Gate;
-use geminga_broker_catalog::{Changes, NamespaceError, Namespaces, TopicLists};
+use geminga_broker_catalog::{Changes, NamespaceError, Namespaces, PartitionWatches, TopicLists};
 use geminga_broker_cluster::{Addresses, Directory};
 use geminga_broker_rpc::{Encoding, Rpc};
 use geminga_broker_rules::quota::Arrival;
@@ -34,6 +34,7 @@ const RECEIVE_RESERVE_MIN: usize = 256 << 20;
 pub struct Core {
     pub(crate) topics: Arc<Topics>,
     pub(crate) topic_lists: TopicLists,
+    pub(crate) partition_watches: PartitionWatches,
     pub(crate) schemas: SchemaRegistry,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) groups: crate::groups::Registry,
@@ -88,6 +89,7 @@ impl Core {
                 deps.tasks.clone(),
                 tenant_pool.clone(),
             ),
+            partition_watches: PartitionWatches::new(topics.bundles.namespaces.clone()),
             isolated: internals.isolated.clone(),
             schemas: topics.context.schemas.clone(),
             topics,

@@ -27,6 +27,7 @@ pub enum Kind {
     RocketMqTimers,
     WalDrain,
     Unreadable,
+    PulsarGroup,
 }
 
 /// A client that a broker has authenticated. It is believed without proof, so accept it only from the link.

@@ -61,6 +61,8 @@ impl Level {
     pub const QUEUE_COUNTS: Self = Self(8);
     /// The level from which a bookie's store can get more shards, and a new one has as many as suit its machine.
     pub const ADDED_SHARDS: Self = Self(8);
+    /// The level from which the groups of Pulsar's v5 API store their members.
+    pub const PULSAR_GROUPS: Self = Self(8);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

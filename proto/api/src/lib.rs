@@ -23,6 +23,7 @@ pub mod produce;
 pub mod quotas;
 pub mod registry;
 pub mod roles;
+pub mod scalable;
 pub mod schemas;
 pub mod stats;
 pub mod support;

@@ -25,9 +25,9 @@ fn send(more: &[u8]) -> Bytes {
 
 #[test]
 fn the_envelope_is_small_by_value() {
-    // `BaseCommand` takes one word for the type and one pointer for each of the 58 sub-commands. An unboxed
+    // `BaseCommand` takes one word for the type and one pointer for each of the 71 sub-commands. An unboxed
     // sub-command would make it larger.
-    assert_eq!(size_of::<BaseCommand>(), size_of::<usize>() * (1 + 58));
+    assert_eq!(size_of::<BaseCommand>(), size_of::<usize>() * (1 + 71));
 }
 
 #[test]

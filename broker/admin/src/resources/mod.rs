@@ -47,6 +47,7 @@ pub(super) mod redrive;
 pub(super) mod registry;
 pub(super) mod replication;
 pub(super) mod resource_groups;
+pub(super) mod scalable;
 pub(super) mod schemas;
 pub(super) mod secrets;
 pub(super) mod server;

@@ -1,8 +1,8 @@
 //! Partitioned topics: their partition count, creation, growth and deletion.
 
 use super::properties::check_topic_properties;
-use super::topic_path;
 use super::topics::{DELETE_SCHEMA, FORCE, or_unused, partitions, partitions_of};
+use super::{Properties, topic_path};
 use crate::api::ApiError;
 use crate::extract::KnownNamespace;
 use crate::fan_out::{FanOut, each};
@@ -16,7 +16,7 @@ use crate::state::Rest;
 use axum::http::StatusCode;
 use geminga_api::{MessageId, PartitionedTopicMetadata};
 use geminga_broker_auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
-use geminga_broker_catalog::reserved::COORDINATOR_TOPIC;
+use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, GROWING_PROPERTY};
 use geminga_broker_catalog::{self as catalog, NamespaceError, lenient_json};
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::collections::BTreeMap;
@@ -67,6 +67,21 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     rest.namespaces.live_policies(topic.namespace())?;
     let current = partitions_of(rest, topic).ok_or_else(no_topic)?;
     let wanted = u32::try_from(wanted).unwrap_or(0);
+    // Clients that watch the count wait while the property is set.
+    if wanted > current {
+        let mark =
+            |properties: &mut Properties| drop(properties.insert(GROWING_PROPERTY.into(), "true".into()));
+        rest.namespaces.change_partitioned_properties(topic, mark).await?;
+    }
+    let grown = add_partitions(rest, topic, current, wanted).await;
+    if wanted > current || grown.is_ok() {
+        let clear = |properties: &mut Properties| drop(properties.remove(GROWING_PROPERTY));
+        rest.namespaces.change_partitioned_properties(topic, clear).await?;
+    }
+    grown
+}
+
+async fn add_partitions(rest: &Rest, topic: &TopicName, current: u32, wanted: u32) -> RestResult {
     rest.namespaces.grow_partitioned(topic, wanted).await?;
     if topic.is_persistent() {
         // List the subscriptions only after the new count is stored, so that none is missed: a later
@@ -171,6 +186,16 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     if count <= 0 {
         return Err(RestError::new(StatusCode::NOT_ACCEPTABLE, MORE_THAN_0));
     }
+    create_with(rest, topic, count, properties).await
+}
+
+/// `count` is positive.
+pub(super) async fn create_with(
+    rest: &Rest,
+    topic: &TopicName,
+    count: i64,
+    properties: Properties,
+) -> RestResult {
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     check_topic_properties(&properties)?;
     let created_ms = Some(rest.clock.wall_ms());
@@ -182,7 +207,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
 /// Deletes a partitioned topic: the partitions first and the metadata last, so that an interrupted deletion
 /// can be repeated. The topic is marked as deleted beforehand; otherwise a reconnecting producer would
 /// recreate a partition.
-async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
+pub(super) async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let deletion = match rest.namespaces.begin_deletion(topic).await {
         Ok(deletion) => deletion,
         Err(NamespaceError::NotPartitioned(_)) => {

@@ -13,7 +13,7 @@ use geminga_broker_catalog::{AclSelection, AuthAction, AuthPolicies, Policies, g
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Actions = BTreeSet<Stored<AuthAction>>;
+pub(super) type Actions = BTreeSet<Stored<AuthAction>>;
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::{Namespace, Topic};
@@ -218,14 +218,18 @@ fn effective_grants(grants: &AuthPolicies, topic: &TopicName) -> Grants {
     effective
 }
 
-async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<Stored<Grants>>> {
+pub(super) async fn of_topic(
+    rest: &Rest,
+    _: &Request,
+    topic: &TopicName,
+) -> RestResult<Json<Stored<Grants>>> {
     Ok(Json(Stored(effective_grants(
         &all_grants(rest, topic.namespace(), &*rest.namespaces.live_policies(topic.namespace())?),
         topic,
     ))))
 }
 
-async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
+pub(super) async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
     let role = decoded_role(req)?;
     let actions = actions(req)?;
     let change = |policies: &mut Policies| {
@@ -239,7 +243,7 @@ async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic
 }
 
 /// Revokes a role's grants on a topic and on its partitions.
-async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
+pub(super) async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
     let role = decoded_role(req)?;
     let remove = |grants: &mut AuthPolicies| {
         let mut removed = false;

@@ -160,9 +160,22 @@ async fn list(rest: &Rest, _: &Request, LiveTopic(topic): &LiveTopic) -> RestRes
     Ok(Json(names.await?.into_iter().flatten().collect()))
 }
 
+async fn create(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
+    let body = PositionBody::of(req)?.unwrap_or_else(PositionBody::latest);
+    if !create_at(rest, subscription, &body, req.flag(REPLICATED)).await? {
+        return Err(RestError::conflict("Subscription already exists for topic"));
+    }
+    Ok(NoContent)
+}
+
 /// Creates the subscription on every partition that lacks it, and the topic too if auto-creation is allowed.
-async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
-    let body = &PositionBody::of(req)?.unwrap_or_else(PositionBody::latest);
+/// Returns whether any lacked it.
+pub(super) async fn create_at(
+    rest: &Rest,
+    Subscription { topic, name }: &Subscription,
+    body: &PositionBody,
+    is_replicated: bool,
+) -> RestResult<bool> {
     if rest.namespaces.must_be_partitioned(topic) {
         rest.namespaces.partition_metadata(topic, rest.session.may_auto_create(topic)).await?;
     }
@@ -182,19 +195,14 @@ async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
     let created = each_target(rest, topic, |owners, target| async move {
         match owners.create_subscription(&target, name, body).await {
             Err(ApiError::Conflict(_)) => Ok(false),
-            Ok(()) if req.flag(REPLICATED) => {
-                Ok(owners.set_replicated(&target, name, true).await.map(|()| true)?)
-            }
+            Ok(()) if is_replicated => Ok(owners.set_replicated(&target, name, true).await.map(|()| true)?),
             other => Ok(other.map(|()| true)?),
         }
     });
-    if !created.await?.contains(&true) {
-        return Err(RestError::conflict("Subscription already exists for topic"));
-    }
-    Ok(NoContent)
+    Ok(created.await?.contains(&true))
 }
 
-async fn delete(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
+pub(super) async fn delete(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
     where_subscribed(rest, subscription, |owners, target| async move {
         owners.delete_subscription(&target, &subscription.name, req.flag(FORCE)).await
     })
@@ -231,7 +239,7 @@ async fn set_replicated(rest: &Rest, req: &Request, subscription: &Subscription)
     Ok(NoContent)
 }
 
-async fn skip_all(rest: &Rest, _: &Request, subscription: &Subscription) -> RestResult {
+pub(super) async fn skip_all(rest: &Rest, _: &Request, subscription: &Subscription) -> RestResult {
     where_subscribed(rest, subscription, |owners, target| async move {
         owners.skip_all(&target, &subscription.name).await
     })
@@ -248,7 +256,11 @@ async fn skip(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscri
 }
 
 async fn reset_to_time(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
-    let since = u64::try_from(number::<i64>(req.param("timestamp"))?).unwrap_or(0);
+    seek(rest, subscription, number(req.param("timestamp"))?).await
+}
+
+pub(super) async fn seek(rest: &Rest, subscription: &Subscription, publish_ms: i64) -> RestResult {
+    let since = u64::try_from(publish_ms).unwrap_or(0);
     where_subscribed(rest, subscription, |owners, target| async move {
         owners.reset_to_time(&target, &subscription.name, since).await
     })

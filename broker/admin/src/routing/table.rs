@@ -30,6 +30,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         unsupported_features::routes(),
         crate::resources::transactions::routes(),
         crate::resources::backups::routes(),
+        crate::resources::scalable::routes(),
         crate::resources::produce::routes(),
         crate::resources::websocket::routes(),
         crate::resources::registry::routes(),

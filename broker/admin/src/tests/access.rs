@@ -46,6 +46,7 @@ fn row_name(route: &Route) -> String {
         .pattern
         .to_string()
         .replace("/registry/{tenant}/{namespace}", "REGISTRY")
+        .replace("/admin/v2/scalable/{tenant}/{namespace}", "SCALABLE")
         .replace("/admin/v2/namespaces/{tenant}/{namespace}", "NAMESPACE")
         .replace("/admin/v2/{domain:persistent|non-persistent}/{tenant}/{namespace}/{topic}", "TOPIC");
     let path = path.split_once("{policy:").map_or(path.clone(), |(start, _)| format!("{start}{{policy}}"));

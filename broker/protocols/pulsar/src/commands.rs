@@ -1,6 +1,8 @@
 //! Routes a command that arrives after the handshake to its handler.
 
 use crate::context::{Context, End};
+use crate::scalable::{assignments, coordinators, layouts, lists};
+use crate::watchers::Kind;
 use crate::{consume, lookup, produce, respond, schemas, topic_watchers, transactions};
 use geminga_common::ids::RequestId;
 use geminga_proto::pulsar::base_command::Type;
@@ -35,9 +37,26 @@ pub(crate) fn handle(cx: &Context, kind: Type, c: BaseCommand) -> Result<(), End
             transactions::add_subscriptions(cx, *required(c.add_subscription_to_txn)?)
         }
         Type::EndTxn => transactions::end(cx, *required(c.end_txn)?),
+        Type::ScalableTopicLookup => layouts::watch(cx, *required(c.scalable_topic_lookup)?),
+        Type::ScalableTopicClose => close(cx, Kind::Layout, required(c.scalable_topic_close)?.session_id),
+        Type::ScalableTopicSubscribe => assignments::join(cx, *required(c.scalable_topic_subscribe)?),
+        Type::ScalableTopicUnsubscribe => assignments::leave(cx, *required(c.scalable_topic_unsubscribe)?),
+        Type::WatchScalableTopics => lists::watch(cx, *required(c.watch_scalable_topics)?),
+        Type::WatchScalableTopicsClose => {
+            close(cx, Kind::ScalableList, required(c.watch_scalable_topics_close)?.watch_id);
+        }
+        Type::WatchTcAssignments => coordinators::watch(cx, required(c.watch_tc_assignments)?.watch_id),
+        Type::WatchTcAssignmentsClose => {
+            close(cx, Kind::Coordinators, required(c.watch_tc_assignments_close)?.watch_id);
+        }
         other => unsupported(cx, other, &c),
     }
     Ok(())
+}
+
+/// Handles a command that ends a watcher, and gets no answer.
+fn close(cx: &Context, kind: Kind, id: u64) {
+    cx.peer.slots().watchers.close(kind, id);
 }
 
 /// Handles a command that the broker does not support. Every command with a request id gets an answer.

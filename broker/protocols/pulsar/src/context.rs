@@ -2,11 +2,14 @@
 
 use crate::peer::Peer;
 use crate::relay::{RelayError, Upstream};
+use crate::watchers::Kind;
+use futures::future::BoxFuture;
 use geminga_broker_auth::AuthError;
+use geminga_broker_catalog::scalable;
 use geminga_broker_gateway::{Core, Session};
 use geminga_broker_rules::TopicError;
 use geminga_common::framed::Refusal;
-use geminga_common::names::TopicName;
+use geminga_common::names::{NamespaceName, TopicName};
 use geminga_common::open_connection::OpenConnection;
 use geminga_common::tasks::OnFailure;
 use geminga_proto::decode::DecodeError;
@@ -22,6 +25,9 @@ pub(crate) struct Context {
     pub(crate) peer: Arc<Peer>,
     pub(crate) listed: Arc<OpenConnection>,
 }
+
+/// The work of a watcher after its first answer.
+pub(crate) type Updates = BoxFuture<'static, Result<(), TopicError>>;
 
 impl Context {
     /// Handles a request in its own task, because the reader task must not wait for metadata or storage.
@@ -43,6 +49,40 @@ impl Context {
         self.core.tasks().spawn(name, OnFailure::Log, async move {
             work.await;
             drop(request);
+        });
+    }
+
+    /// Runs a watcher until its client closes it. `start` answers the request, and returns the work that sends the
+    /// updates. If that work fails, the connection ends, because clients start a watcher again only after that.
+    pub(crate) fn spawn_watcher<F>(
+        &self,
+        kind: Kind,
+        id: u64,
+        start: impl FnOnce(Self) -> F,
+        refuse: impl FnOnce(&Peer, &TopicError) + Send + 'static,
+    ) where
+        F: Future<Output = Result<Updates, TopicError>> + Send + 'static,
+    {
+        let stop = self.peer.closing().child_token();
+        let added = self.peer.slots().watchers.add(kind, id, stop.clone());
+        if let Err(error) = added {
+            return refuse(&self.peer, &error);
+        }
+        let request = self.peer.begin_request();
+        let started = start(self.clone());
+        self.spawn(format!("{} watcher {id} of {}", kind.name(), self.peer.address), |cx| async move {
+            let _frees_the_slot = stop.drop_guard_ref();
+            let started = started.await;
+            drop(request);
+            match started {
+                Ok(updates) => {
+                    if let Some(Err(error)) = stop.run_until_cancelled(updates).await && !stop.is_cancelled() {
+                        tracing::debug!(address = cx.peer.address, ?kind, %error, "a watcher has ended its connection");
+                        cx.peer.close();
+                    }
+                }
+                Err(error) => refuse(&cx.peer, &error),
+            }
         });
     }
 
@@ -92,4 +132,13 @@ pub(crate) fn parse_enum<T: TryFrom<i32>>(number: i32, field: &str) -> Result<T,
 
 pub(crate) fn parse_topic(topic: &str) -> Result<TopicName, TopicError> {
     TopicName::parse(topic).map_err(|error| TopicError::InvalidName(error.to_string()))
+}
+
+pub(crate) fn parse_namespace(namespace: &str) -> Result<NamespaceName, TopicError> {
+    NamespaceName::parse(namespace).map_err(|error| TopicError::InvalidName(error.to_string()))
+}
+
+/// Also accepts the name of a scalable topic, and returns the topic that stores it.
+pub(crate) fn parse_any_topic(topic: &str) -> Result<TopicName, TopicError> {
+    parse_topic(topic.strip_prefix(scalable::PREFIX).filter(|path| path.contains('/')).unwrap_or(topic))
 }

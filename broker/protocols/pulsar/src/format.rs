@@ -4,12 +4,14 @@ use crate::{batches, conversion};
 use base64::Engine as _;
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::{Header, Kind};
+use geminga_broker_catalog::reserved::Table;
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_dispatch::hashing::sticky_hash;
 use geminga_broker_gateway::entry as native;
+use geminga_broker_gateway::table::Rows;
 use geminga_broker_rules::format::{
     EntryEncoder, EntryFormat, EntryInfo, Message, Opaque, ReadEntry, Record, Remainder, Removal,
-    UndeclaredIds,
+    RestoredNamespace, UndeclaredIds,
 };
 use geminga_broker_rules::replication::SourcePosition;
 use geminga_broker_rules::stored_message::QueueMessage;
@@ -33,6 +35,14 @@ impl EntryFormat for PulsarFormat {
 
     fn queueing_cost(&self, read: &ReadEntry) -> usize {
         native::queueing_cost(read)
+    }
+
+    /// The consumers of the source are not those of the restored namespace.
+    fn restore_rows(&self, table: Table, rows: &mut Rows, _: &RestoredNamespace) -> bool {
+        if table == Table::PulsarGroups {
+            rows.clear();
+        }
+        true
     }
 
     fn kind(&self) -> Kind {

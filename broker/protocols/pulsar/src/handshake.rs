@@ -86,6 +86,8 @@ pub(crate) fn accept(cx: &Context, connect: wire::CommandConnect, max_message_si
                 supports_topic_watchers: Some(true),
                 supports_get_partitioned_metadata_without_auto_creation: Some(true),
                 supports_repl_dedup_by_lid_and_eid: Some(true),
+                supports_scalable_topics: Some(true),
+                supports_tc_metadata_discovery: Some(true),
                 ..Default::default()
             }),
         }));

@@ -11,9 +11,10 @@
 //! | `commands`, `context` | routes a command to its handler |
 //! | `send`, `rejection` | SEND, and the answer to a rejected one |
 //! | `produce`, `consume`, `lookup`, `schemas`, `topic_watchers`, `transactions` | the other handlers |
+//! | `scalable`, `groups` | the handlers of the v5 API; the groups whose consumers divide a topic's partitions |
 //! | `producer_sink`, `consumer_sink` | the events of a topic as commands |
 //! | `respond`, `wire_error` | response frames and error codes |
-//! | `peer`, `client_detection` | the state of a connection that topics and handlers share |
+//! | `peer`, `client_detection`, `watchers` | the state of a connection that topics and handlers share |
 //! | `outbox`, `write_scheduler`, `writer` | the outgoing queue, its fair use by consumers, and the writer task |
 //! | `replication` | geo-replication: the client that sends to other clusters, and their sends to this one |
 //! | `format`, `batches`, `conversion` | the metadata and messages of stored entries; their conversion for other protocols |
@@ -28,6 +29,7 @@ mod consumer_sink;
 mod context;
 mod conversion;
 mod format;
+mod groups;
 mod handshake;
 mod input;
 mod keepalive;
@@ -41,6 +43,7 @@ mod rejection;
 mod relay;
 mod replication;
 mod respond;
+mod scalable;
 mod schemas;
 mod send;
 mod server;
@@ -48,6 +51,7 @@ mod server;
 mod tests;
 mod topic_watchers;
 mod transactions;
+mod watchers;
 mod wire_error;
 mod write_scheduler;
 mod writer;

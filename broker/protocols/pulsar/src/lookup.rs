@@ -1,6 +1,6 @@
 //! LOOKUP, PARTITIONED_METADATA and GET_TOPICS_OF_NAMESPACE.
 
-use crate::context::{Context, parse_topic};
+use crate::context::{Context, parse_any_topic, parse_topic};
 use crate::respond;
 use crate::wire_error::lookup_error;
 use geminga_broker_catalog::{DomainMode, NamespaceError, Pattern, filter_topics, topics_hash};
@@ -54,7 +54,7 @@ pub(crate) fn lookup(cx: &Context, command: wire::CommandLookupTopic) {
             message: Some(message),
             ..Default::default()
         };
-        let owner = async { cx.session.lookup(&parse_topic(&command.topic)?).await };
+        let owner = async { cx.session.lookup(&parse_any_topic(&command.topic)?).await };
         let listener = command.advertised_listener_name.as_deref().filter(|name| !name.is_empty());
         let found = wire::CommandLookupTopicResponse {
             response: Some(LookupType::Connect as i32),

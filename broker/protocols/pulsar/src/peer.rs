@@ -5,8 +5,10 @@
 //! across an await.
 
 use crate::client_detection::ClientLibrary;
+use crate::groups::Member;
 use crate::outbox::{Outbox, UNREAD_MAX};
-use futures::future::BoxFuture;
+use crate::watchers::Watchers;
+use futures::future::{BoxFuture, OptionFuture};
 use geminga_broker_gateway::session::{Consumer, Producer};
 use geminga_broker_rules::Client;
 use geminga_common::clock::Mono;
@@ -15,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::ops::{Deref, Range};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -59,8 +61,9 @@ pub(crate) struct Slots {
     pub(crate) consumers: HashMap<ConsumerId, ConsumerSlot>,
     /// Consumers that the broker has closed, and that their client is about to subscribe again.
     pub(crate) resubscribing: HashSet<ConsumerId>,
-    /// The topic list watchers by their id. Cancelling the token ends the watcher.
-    pub(crate) watchers: HashMap<u64, CancellationToken>,
+    pub(crate) watchers: Watchers,
+    /// The group members by their consumer id. Each belongs to the watcher of its assignment.
+    pub(crate) members: HashMap<u64, Weak<Member>>,
 }
 
 impl Slots {
@@ -220,6 +223,11 @@ impl Peer {
 
     pub(crate) fn slots(&self) -> MutexGuard<'_, Slots> {
         self.slots.lock()
+    }
+
+    /// Waits while the client has not read its earlier frames.
+    pub(crate) async fn caught_up(&self) {
+        OptionFuture::from(self.outbox.wait_if_above(UNREAD_MAX)).await;
     }
 
     /// Asks the connection's reader task to end the connection.

@@ -1,6 +1,7 @@
 //! The listeners of the Pulsar ports, and the entry for clients that other brokers relay.
 
 use crate::connection::{self, Shared};
+use crate::groups::Groups;
 use crate::relay::{Origin, Relay};
 use futures::future::BoxFuture;
 use geminga_broker_gateway::Core;
@@ -18,6 +19,7 @@ pub struct PulsarServer {
     core: Arc<Core>,
     shared: Arc<Shared>,
     limiter: Arc<ConnectionLimiter>,
+    _groups: Arc<Groups>,
 }
 
 impl PulsarServer {
@@ -32,7 +34,8 @@ impl PulsarServer {
     ) -> Self {
         core.rpc().describe::<crate::relay::Header>();
         let relay = link.map(|link| Relay::new(core.clone(), link, limiter.clone()));
-        Self { shared: Arc::new(Shared::new(core.clone(), catch_up, relay)), core, limiter }
+        let _groups = Groups::start(&core);
+        Self { shared: Arc::new(Shared::new(core.clone(), catch_up, relay)), core, limiter, _groups }
     }
 
     /// Accepts clients until the broker's tasks are stopped.

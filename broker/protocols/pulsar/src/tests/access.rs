@@ -10,10 +10,10 @@ use geminga_proto::pulsar::{self as wire, ServerError};
 fn level(kind: Type) -> Option<Level> {
     use Type::*;
     match kind {
-        Lookup | PartitionedMetadata | GetSchema => Some(Level::Client),
-        GetTopicsOfNamespace | WatchTopicList => Some(Level::NamespaceClient),
+        Lookup | PartitionedMetadata | GetSchema | ScalableTopicLookup => Some(Level::Client),
+        GetTopicsOfNamespace | WatchTopicList | WatchScalableTopics => Some(Level::NamespaceClient),
         Producer | GetOrCreateSchema | AddPartitionToTxn => Some(Level::Producer),
-        Subscribe | AddSubscriptionToTxn => Some(Level::Subscriber),
+        Subscribe | AddSubscriptionToTxn | ScalableTopicSubscribe => Some(Level::Subscriber),
         // These use a producer or consumer that was authorized on the same connection.
         Send
         | CloseProducer
@@ -25,10 +25,12 @@ fn level(kind: Type) -> Option<Level> {
         | RedeliverUnacknowledgedMessages
         | GetLastMessageId
         | ConsumerStats => None,
-        WatchTopicListClose => None,
+        WatchTopicListClose | ScalableTopicClose | ScalableTopicUnsubscribe | WatchScalableTopicsClose => {
+            None
+        }
         Connect | AuthResponse | Ping | Pong => None,
         // Open to every role; the coordinator checks the owner.
-        NewTxn | EndTxn | TcClientConnectRequest => None,
+        NewTxn | EndTxn | TcClientConnectRequest | WatchTcAssignments | WatchTcAssignmentsClose => None,
         // Always refused.
         EndTxnOnPartition | EndTxnOnSubscription => None,
         // Only brokers send these.
@@ -59,6 +61,11 @@ fn level(kind: Type) -> Option<Level> {
         | TcClientConnectResponse
         | WatchTopicListSuccess
         | WatchTopicUpdate
+        | ScalableTopicUpdate
+        | ScalableTopicSubscribeResponse
+        | ScalableTopicAssignmentUpdate
+        | WatchScalableTopicsUpdate
+        | WatchTcAssignmentsUpdate
         | TopicMigrated => None,
     }
 }
@@ -87,12 +94,23 @@ fn command(kind: Type, tenant: &str) -> BaseCommand {
             let subscription = wire::Subscription { topic, subscription: "s".to_owned() };
             c.add_subscription_to_txn.get_or_insert_default().subscription.push(subscription);
         }
+        Type::ScalableTopicLookup => {
+            c.scalable_topic_lookup.get_or_insert_default().topic = format!("topic://{topic}")
+        }
+        Type::WatchScalableTopics => {
+            c.watch_scalable_topics.get_or_insert_default().namespace = format!("{tenant}/ns")
+        }
+        Type::ScalableTopicSubscribe => {
+            let subscribe = c.scalable_topic_subscribe.get_or_insert_default();
+            subscribe.topic = topic;
+            subscribe.subscription = "s".to_owned();
+        }
         other => panic!("no example of {other:?}"),
     }
     c
 }
 
-fn error_of(c: &BaseCommand) -> Option<ServerError> {
+pub(super) fn error_of(c: &BaseCommand) -> Option<ServerError> {
     let codes = [
         c.add_partition_to_txn_response.as_ref().and_then(|it| it.error),
         c.add_subscription_to_txn_response.as_ref().and_then(|it| it.error),
@@ -101,6 +119,9 @@ fn error_of(c: &BaseCommand) -> Option<ServerError> {
         c.partition_metadata_response.as_ref().and_then(|it| it.error),
         c.get_schema_response.as_ref().and_then(|it| it.error_code),
         c.get_or_create_schema_response.as_ref().and_then(|it| it.error_code),
+        c.scalable_topic_update.as_ref().and_then(|it| it.error),
+        c.scalable_topic_subscribe_response.as_ref().and_then(|it| it.error),
+        c.watch_scalable_topics_update.as_ref().and_then(|it| it.error),
     ];
     codes.into_iter().flatten().next().map(|code| code.try_into().unwrap())
 }

@@ -5,6 +5,7 @@ mod access;
 mod backpressure;
 mod closing;
 mod floods;
+mod scalable;
 mod topic_watchers;
 
 use crate::PulsarFormat;

@@ -1,7 +1,8 @@
 //! Tests of topic list watchers.
 
 use super::*;
-use crate::topic_watchers::{PATTERN_MAX, WATCHERS_MAX};
+use crate::topic_watchers::PATTERN_MAX;
+use crate::watchers::Kind;
 use geminga_broker_catalog::topics_hash;
 use geminga_broker_node::testing::topic;
 use geminga_broker_topic::AdminRequest;
@@ -83,7 +84,7 @@ async fn patterns_and_watchers_are_limited() {
     for pattern in ["(", &"x".repeat(PATTERN_MAX)] {
         assert_eq!(error(watch(0, pattern, None)).await, Some(ServerError::NotAllowedError));
     }
-    for id in 1..=WATCHERS_MAX as u64 {
+    for id in 1..=Kind::TopicList.max() as u64 {
         assert_eq!(error(watch(id, "x", None)).await, None);
     }
     assert_eq!(error(watch(0, "x", None)).await, Some(ServerError::NotAllowedError));
