@@ -3,6 +3,7 @@
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 from harness import tools
@@ -53,12 +54,26 @@ diskUsageThreshold=0.99
 BACKGROUND_PERIOD_SECONDS = 10
 
 
-def command(config: Path, bookies: int) -> list[str]:
+@dataclass(frozen=True)
+class Release:
+    java: str
+    jars: Path
+    settings: str = ""
+
+
+def release_5() -> Release:
+    """Its broker needs a newer JDK than its clients."""
+    java = tools.install_from_conda_forge("openjdk", "25") / "lib/jvm/bin/java"
+    jars = tools.install_jars("pulsar", tools.PULSAR_5_VERSION, tools.CLIENTS / "java-v5/server.pom.xml")
+    return Release(str(java), jars, "transactionCoordinatorEnabled=true\n")
+
+
+def command(config: Path, bookies: int, release: Release) -> list[str]:
     opens = [f"--add-opens={module}/{name}=ALL-UNNAMED" for module, names in OPENED_PACKAGES.items() for name in names.split()]
     logging = f"-Dlog4j2.configurationFile={Path(__file__).with_name('log4j2.properties')}"
-    main = ["-cp", f"{tools.pulsar_jars()}/*", "org.apache.pulsar.PulsarStandaloneStarter"]
+    main = ["-cp", f"{release.jars}/*", "org.apache.pulsar.PulsarStandaloneStarter"]
     options = ["--config", str(config), "--num-bookies", str(bookies), "--no-stream-storage", "--no-functions-worker"]
-    return [tools.java(), *JVM_OPTIONS, *opens, logging, *main, *options]
+    return [release.java, *JVM_OPTIONS, *opens, logging, *main, *options]
 
 
 def is_ready(service: Service, process: subprocess.Popen[bytes]) -> bool:
@@ -71,13 +86,15 @@ def is_ready(service: Service, process: subprocess.Popen[bytes]) -> bool:
 
 
 @contextmanager
-def standalone(directory: Path, bookies: int) -> Iterator[Service]:
+def standalone(directory: Path, bookies: int, release: Release | None = None) -> Iterator[Service]:
+    release = release or Release(tools.java(), tools.pulsar_jars())
     port, http_port = free_port(), free_port()
     config = directory / "standalone.conf"
-    config.write_text(SETTINGS.format(port=port, http_port=http_port, bookies=bookies, ack_quorum=min(bookies, 2)))
+    settings = SETTINGS.format(port=port, http_port=http_port, bookies=bookies, ack_quorum=min(bookies, 2))
+    config.write_text(settings + release.settings)
     with (
         open(directory / "pulsar.log", "wb") as log,
-        subprocess.Popen(command(config, bookies), cwd=directory, stdout=log, stderr=log) as process,
+        subprocess.Popen(command(config, bookies, release), cwd=directory, stdout=log, stderr=log) as process,
     ):
         try:
             service = Service(f"pulsar://127.0.0.1:{port}", f"http://127.0.0.1:{http_port}", [process.pid], bookies, True)

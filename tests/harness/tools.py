@@ -18,6 +18,7 @@ CLIENTS = TESTS / "clients"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "geminga-tests"
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 PULSAR_VERSION = "4.2.4"
+PULSAR_5_VERSION = "5.0.1"
 KAFKA_VERSION = "4.4.0"
 MOSQUITTO_VERSION = "2.0.20"
 RABBITMQ_VERSION = "4.2.5"

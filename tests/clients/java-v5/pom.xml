@@ -1,0 +1,32 @@
+<!-- Pulsar's v5 client and its admin client. tests/e2e/pulsar/test_v5.py sets pulsar-v5.version. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>geminga.test</groupId>
+  <artifactId>pulsar-v5</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencyManagement>
+    <dependencies>
+      <!-- Without this, Maven picks Jackson jars of incompatible versions. -->
+      <dependency>
+        <groupId>com.fasterxml.jackson</groupId>
+        <artifactId>jackson-bom</artifactId>
+        <version>2.21.7</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
+  <dependencies>
+    <dependency>
+      <groupId>org.apache.pulsar</groupId>
+      <artifactId>pulsar-client-v5</artifactId>
+      <version>${pulsar-v5.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.pulsar</groupId>
+      <artifactId>pulsar-client-admin-original</artifactId>
+      <version>${pulsar-v5.version}</version>
+    </dependency>
+  </dependencies>
+</project>
