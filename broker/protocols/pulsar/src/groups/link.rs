@@ -2,14 +2,13 @@
 //! the end.
 
 use geminga_broker_catalog::reserved::Table;
+use geminga_broker_gateway::Session;
 use geminga_broker_gateway::table::ShardId;
-use geminga_broker_gateway::{Core, Session};
 use geminga_broker_rpc::{self as rpc, Channel, Kind, Message, Opening, Requests, RouteError};
 use geminga_broker_rules::TopicError;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName, percent_encode};
 use geminga_proto::pulsar::ScalableConsumerType;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -130,9 +129,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn join(core: &Arc<Core>, join: Join) -> Self {
+    pub(crate) fn join(session: Session, join: Join) -> Self {
         let (sender, status) = watch::channel(None);
-        let session = Session::internal(core, &join.namespace);
         Self { channel: Channel::new(session, join.shard().into(), State { join, status: sender }), status }
     }
 

@@ -43,7 +43,7 @@ async fn start(cx: Context, command: wire::CommandScalableTopicSubscribe) -> Res
     // As with SUBSCRIBE, an ordinary topic may be created by its first use.
     let partitions = watch_partitions(&cx, &topic, !command.topic.starts_with(scalable::PREFIX)).await?;
 
-    let member = Arc::new(Member::join(&cx.core, join));
+    let member = Arc::new(Member::join(cx.session.clone(), join));
     cx.peer.slots().members.insert(command.consumer_id, Arc::downgrade(&member));
     let consumer = Consumer { cx, id: command.consumer_id, topic, subscription, member };
     let first = tokio::time::timeout(WAIT_MAX, consumer.member.next_share(None)).await;
