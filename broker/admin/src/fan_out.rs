@@ -145,6 +145,17 @@ impl<'a> FanOut<'a> {
         forwarder.retry(|_| true, attempt).await.unwrap_or_else(unavailable)
     }
 
+    /// Succeeds also if the topic exists.
+    pub(crate) async fn create_topic(self, topic: &TopicName) -> ApiResult {
+        match self
+            .run(topic, RestCall::new(Method::PUT, ""), &|| self.rest.backend.create_topic(topic).boxed())
+            .await
+        {
+            Err(ApiError::Conflict(_)) if self.rest.namespaces.check_exists(topic).await.is_ok() => Ok(()),
+            result => result,
+        }
+    }
+
     pub(crate) async fn delete_topic(self, topic: &TopicName, force: bool) -> ApiResult {
         let remote = RestCall::new(Method::DELETE, format!("?force={force}"));
         self.run(topic, remote, &|| self.rest.backend.delete_topic(topic, force).boxed()).await

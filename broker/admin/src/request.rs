@@ -29,7 +29,7 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 /// The same for a client that has not authenticated. Large enough for the console's sign-in form.
 const UNAUTHENTICATED_BODY_BYTES_MAX: usize = 16 << 10;
 /// How long a client may take to send a request body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The content type of partition metadata with properties.
 const PARTITIONED_METADATA: &str = "application/vnd.partitioned-topic-metadata+json";

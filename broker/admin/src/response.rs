@@ -312,6 +312,19 @@ impl Reply for Payload {
     }
 }
 
+/// A file, or the answer of a function worker, which is sent while it is read.
+pub(super) struct Streamed(pub(super) HttpResponse);
+
+impl Reply for Streamed {
+    fn into_response(self) -> RestResult<HttpResponse> {
+        Payload(self.0).into_response()
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        vec![ResponseSpec::ok("As in Pulsar.", "*/*", |_| json_schema!({}))]
+    }
+}
+
 /// The result type of a handler that always fails.
 pub(super) enum Refused {}
 

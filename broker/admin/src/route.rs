@@ -39,6 +39,8 @@ pub(crate) struct Route {
     pub(crate) streams_body: bool,
     /// A request for another broker is forwarded, even where other routes redirect it.
     pub(crate) is_forwarded: bool,
+    /// Its changes are administration, which the audit log records, and not data.
+    pub(crate) is_audited: bool,
 }
 
 /// The OpenAPI description of a route.
@@ -136,6 +138,7 @@ impl Route {
             is_idempotent: true,
             streams_body: false,
             is_forwarded: false,
+            is_audited: true,
         }
     }
 
@@ -174,6 +177,11 @@ impl Route {
     /// Marks a route whose clients expect no redirect.
     pub(crate) fn forwarded(self) -> Self {
         Self { is_forwarded: true, ..self }
+    }
+
+    /// Marks a route that writes data as often as clients publish.
+    pub(crate) fn unaudited(self) -> Self {
+        Self { is_audited: false, ..self }
     }
 
     /// Leaves the body to the handler. Such a request is neither repeated nor forwarded.

@@ -3,6 +3,7 @@
 use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
+use crate::functions::Functions;
 use crate::history;
 use crate::request::Request;
 use geminga_broker_amqp::AmqpServer;
@@ -36,6 +37,7 @@ pub(crate) struct Rest {
     /// The connection limiters of the broker's ports, read for the connection metrics.
     pub(crate) limiters: PortLimiters,
     pub(crate) amqp: AmqpServer,
+    pub(crate) functions: Arc<Functions>,
 }
 
 impl Rest {

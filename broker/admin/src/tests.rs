@@ -3,6 +3,7 @@
 
 mod access;
 mod fixture;
+mod functions;
 mod gateway;
 mod groups;
 mod partitions;

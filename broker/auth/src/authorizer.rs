@@ -7,7 +7,7 @@ use crate::subject::Subject;
 use geminga_api::acls::{Acl, CLUSTER_NAME, Operation, ResourceType};
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_catalog::acls::Verdict;
-use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, holds_waiting_messages};
+use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, is_system_topic};
 use geminga_common::names::NamespaceName;
 use std::collections::BTreeSet;
 
@@ -20,6 +20,8 @@ pub struct Roles {
     pub proxies: BTreeSet<String>,
     /// May read the metrics of all tenants.
     pub metrics: BTreeSet<String>,
+    /// The tenants whose administrators may deploy functions.
+    pub function_tenants: BTreeSet<String>,
 }
 
 /// Decides from the configured roles and the cached tenant and namespace records. It never blocks, and a
@@ -69,6 +71,10 @@ impl Authorizer {
             Permission::Public | Permission::Authenticated => true,
             Permission::SuperUser => false,
             Permission::Metrics => self.roles.metrics.contains(role) || is_tenant_admin(),
+            Permission::Deploy => {
+                resource.tenant().is_some_and(|it| self.roles.function_tenants.contains(it.as_str()))
+                    && is_tenant_admin()
+            }
             // Every role may open transactions, and must find their coordinators.
             Permission::Topic(TopicOperation::Lookup | TopicOperation::AutoCreate)
                 if resource.topic().is_some_and(|it| it.base() == *COORDINATOR_TOPIC) =>
@@ -94,7 +100,7 @@ impl Authorizer {
 /// Decides for a role that is not an administrator.
 fn is_granted(access: NamespaceAccess<'_>, permission: Permission, resource: &Resource) -> bool {
     match (permission, resource.topic()) {
-        (_, Some(topic)) if holds_waiting_messages(topic) => false,
+        (_, Some(topic)) if is_system_topic(topic) => false,
         (Permission::Undenied(operation), Some(topic)) => {
             let group = resource
                 .subscription()

@@ -45,6 +45,8 @@ pub struct Config {
     pub proxy_roles: Vec<String>,
     /// Roles that may read all of `/metrics`, without other rights.
     pub metrics_roles: Vec<String>,
+    /// Tenants whose administrators may deploy functions. Their code [can do all that a super user can](../operations/functions.md#security).
+    pub function_tenants: Vec<String>,
 }
 
 impl Default for Config {
@@ -64,6 +66,7 @@ impl Default for Config {
             super_users: Vec::new(),
             proxy_roles: Vec::new(),
             metrics_roles: Vec::new(),
+            function_tenants: Vec::new(),
         }
     }
 }
@@ -155,6 +158,7 @@ impl Config {
             super_users: self.super_users.iter().cloned().collect(),
             proxies: self.proxy_roles.iter().cloned().collect(),
             metrics: self.metrics_roles.iter().cloned().collect(),
+            function_tenants: self.function_tenants.iter().cloned().collect(),
         };
         Ok(Some(Security { authenticator: Arc::new(methods), roles }))
     }

@@ -19,6 +19,8 @@ pub enum Permission {
     Metrics,
     /// The action needs an administrator of the tenant that the resource names.
     TenantAdmin,
+    /// Running code on the function workers: an administrator of a tenant that the operator trusts with them.
+    Deploy,
     Namespace(NamespaceOperation),
     Topic(TopicOperation),
     NamespacePolicy(PolicyOperation),

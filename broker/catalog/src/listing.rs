@@ -2,7 +2,7 @@
 
 use crate::case_folding::{ALL_CHARACTERS, case_folding_steps};
 use crate::name_pattern::with_ascii_classes;
-use crate::reserved::holds_waiting_messages;
+use crate::reserved::is_system_topic;
 use geminga_common::names::{Domain, TopicName};
 use geminga_common::tenant_pool::CpuBudget;
 use regex::Regex;
@@ -10,7 +10,7 @@ use regex::Regex;
 /// Whether clients see a topic in their listings. Pattern consumers must not receive uncommitted or delayed messages.
 #[must_use]
 pub fn is_listed(topic: &TopicName) -> bool {
-    !holds_waiting_messages(topic)
+    !is_system_topic(topic)
 }
 
 /// Which topic domains a listing includes.

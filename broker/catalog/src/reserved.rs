@@ -46,6 +46,9 @@ pub const TIMER_TOPIC: &str = "__rocketmq-timers";
 /// With a topic's name, the topic that gets its messages if a reader cannot decode them. Only administrators may use it.
 pub const UNREADABLE_PREFIX: &str = "__unreadable-";
 
+/// With the id of an upload, the topic that holds the file of a function's package.
+pub const PACKAGE_PREFIX: &str = "__geminga-package-";
+
 /// With a group's name, the topic of the messages that a RocketMQ group receives again.
 pub const RETRY_PREFIX: &str = "%RETRY%";
 
@@ -78,6 +81,18 @@ pub fn holds_waiting_messages(topic: &TopicName) -> bool {
         || topic.base_local().starts_with(UNREADABLE_PREFIX)
 }
 
+/// Whether a topic holds a package. It keeps its messages until it is deleted, and is not replicated.
+#[must_use]
+pub fn holds_package(topic: &TopicName) -> bool {
+    topic.base_local().starts_with(PACKAGE_PREFIX)
+}
+
+/// Whether a topic is left out of lists, and only administrators may use it.
+#[must_use]
+pub fn is_system_topic(topic: &TopicName) -> bool {
+    holds_waiting_messages(topic) || holds_package(topic)
+}
+
 /// Whether the broker creates a topic when a consumer fails a message. Without it, the consumer's group could not continue.
 #[must_use]
 pub fn holds_failed_messages(topic: &TopicName) -> bool {
@@ -104,17 +119,20 @@ pub enum Table {
     RocketMqGroups = 5,
     /// The stream and checkpoint consumers of Pulsar's v5 API.
     PulsarGroups = 6,
+    /// The state of functions, and the list of their packages.
+    Functions = 7,
 }
 
 impl Table {
     /// All tables. A split must keep their rows whether or not their protocols run.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::KafkaGroups,
         Self::KafkaTransactions,
         Self::MqttSessions,
         Self::AmqpTopology,
         Self::RocketMqGroups,
         Self::PulsarGroups,
+        Self::Functions,
     ];
 }
 

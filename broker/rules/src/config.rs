@@ -111,6 +111,12 @@ pub struct Config {
     /// one per line, each 32 bytes in base64. The first encrypts, and all decrypt. A changed file is reloaded within
     /// seconds. Give all brokers the same keys.
     pub secrets_key_file: PathBuf,
+    /// URLs of the [function workers](../operations/functions.md), such as `http://127.0.0.1:6750`. A request goes to the first that
+    /// answers. Empty turns functions, connectors and packages off. Set the same value on all brokers.
+    #[serde(deserialize_with = "deserialize_http_urls")]
+    pub function_workers: Vec<String>,
+    /// PEM file with the CA certificates of the function workers. If empty, the system's are used.
+    pub function_workers_ca_file: PathBuf,
     /// This broker's size in thousandths of a core. Brokers get load in proportion to it. 0 takes the cores that the
     /// process may use.
     pub capacity_millicores: u32,
@@ -122,6 +128,14 @@ fn deserialize_optional_name<'de, D: serde::Deserializer<'de>>(from: D) -> Resul
     match String::deserialize(from)? {
         name if name.is_empty() => Ok(name),
         name => geminga_common::names::deserialize_cluster(serde::de::value::StringDeserializer::new(name)),
+    }
+}
+
+fn deserialize_http_urls<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    let urls = Vec::<String>::deserialize(from)?;
+    match urls.iter().find(|url| !url.starts_with("http://") && !url.starts_with("https://")) {
+        Some(url) => Err(serde::de::Error::custom(format!("{url:?} must start with http:// or https://"))),
+        None => Ok(urls),
     }
 }
 
@@ -153,6 +167,8 @@ impl Default for Config {
             max_message_size: ByteSize(5 << 20),
             is_message_size_explicit: false,
             secrets_key_file: PathBuf::new(),
+            function_workers: Vec::new(),
+            function_workers_ca_file: PathBuf::new(),
             publish_budget: ByteSize(64 << 20),
             publish_window: ByteSize(512 << 10),
             storage_class: DefaultClass::Bookkeeper,

@@ -254,6 +254,9 @@ codes! {
     5008 BROKER_UNREACHABLE: "another broker cannot be reached", pulsar 6, http 503, grpc 14,
         retry true, advice "Retry. If the error persists, check that brokers can connect to each other's \
         `link_port`.";
+    5009 WORKER_UNREACHABLE: "no function worker answers", pulsar 6, http 503, grpc 14,
+        retry true, advice "Start a worker, and check `function_workers`. See [Functions and \
+        connectors](../operations/functions.md).";
     5021 WRONG_CLUSTER: "the peer belongs to another cluster", pulsar 0, http 409, grpc 9,
         retry false, advice "Give all brokers and bookies the same `cluster`, and check the bookie's \
         advertised address.";

@@ -63,6 +63,8 @@ impl Level {
     pub const ADDED_SHARDS: Self = Self(8);
     /// The level from which the groups of Pulsar's v5 API store their members.
     pub const PULSAR_GROUPS: Self = Self(8);
+    /// The level from which function state and packages may be stored.
+    pub const FUNCTIONS: Self = Self(8);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]

@@ -12,6 +12,7 @@ mod browse;
 pub mod clusters;
 pub mod connections;
 mod diagnosis;
+pub mod functions;
 pub mod groups;
 pub mod history;
 mod internal_stats;

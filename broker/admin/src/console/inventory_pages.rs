@@ -1,4 +1,4 @@
-//! The lists of MQTT sessions, retained messages, AMQP queues and exchanges, and the page of a session.
+//! The lists of MQTT sessions, retained messages, AMQP queues, exchanges and functions, and the page of a session.
 
 use super::render::Outcome;
 use super::topic_pages::choose_namespace;
@@ -22,6 +22,7 @@ pub(super) const SESSIONS: Collection = Collection { route: "mqttSessions", page
 pub(super) const RETAINED: Collection = Collection { route: "mqttRetained", page: "retained" };
 pub(super) const QUEUES: Collection = Collection { route: "amqpQueues", page: "queues" };
 pub(super) const EXCHANGES: Collection = Collection { route: "amqpExchanges", page: "exchanges" };
+pub(super) const FUNCTIONS: Collection = Collection { route: "functions", page: "functions" };
 
 impl Collection {
     /// The target of an operation on one item.

@@ -7,7 +7,7 @@
 //! | `login` | the session cookie, signing in and out |
 //! | `cluster_pages`, `topic_pages`, `actions` | the pages about the cluster and topics, and what their forms do |
 //! | `connection_pages`, `group_pages`, `schema_pages`, `access_pages` | the pages and forms of each subject |
-//! | `inventory_pages`, `queue_pages` | those of MQTT and AMQP |
+//! | `inventory_pages`, `queue_pages` | those of MQTT, AMQP and functions |
 //! | `render` | templates, static files and response headers |
 //!
 //! The templates, the style sheet and the script are in the crate's `console` directory.
@@ -35,7 +35,7 @@ use axum::http::{Method, StatusCode};
 use axum::routing::{any, get};
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
-use inventory_pages::{EXCHANGES, QUEUES, RETAINED, SESSIONS};
+use inventory_pages::{EXCHANGES, FUNCTIONS, QUEUES, RETAINED, SESSIONS};
 use render::Outcome;
 use serde_json::json;
 use std::sync::Arc;
@@ -130,6 +130,7 @@ async fn show(visit: &Visit<'_>, page: &str) -> RestResult<Outcome> {
         "queue" => queue_pages::queue(visit, None).await,
         "exchanges" => inventory_pages::list(visit, &EXCHANGES).await,
         "exchange" => queue_pages::exchange(visit).await,
+        "functions" => inventory_pages::list(visit, &FUNCTIONS).await,
         "access" => access_pages::show(visit).await,
         _ => no_such_page(),
     }

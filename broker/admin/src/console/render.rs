@@ -47,6 +47,7 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
         "topic.html",
         "groups.html",
         "group.html",
+        "functions.html",
         "inventory.html",
         "sessions.html",
         "queues.html",

@@ -110,6 +110,7 @@ impl Visit<'_> {
             "groups": has_groups,
             "mqtt": !addresses.mqtt.is_empty(),
             "amqp": !addresses.amqp.is_empty(),
+            "functions": !self.dispatcher.core.config().function_workers.is_empty(),
             "role": role,
             "operator": self.is_operator(),
             "cluster": self.metadata().ok().map(|admin| admin.namespaces().defaults().cluster.clone()),

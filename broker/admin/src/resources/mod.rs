@@ -17,6 +17,7 @@ pub(super) mod connections;
 pub(super) mod delayed_messages;
 pub(super) mod explain;
 pub(super) mod explain_consumers;
+pub(super) mod functions;
 pub(super) mod groups;
 pub(super) mod history;
 pub(super) mod inventory;
@@ -59,7 +60,6 @@ pub(super) mod tenants;
 pub(super) mod topic_stats;
 pub(super) mod topics;
 pub(super) mod transactions;
-pub(super) mod unsupported_features;
 pub(super) mod users;
 pub(super) mod websocket;
 
@@ -80,7 +80,7 @@ type Properties = BTreeMap<String, String>;
 struct EmptyObject {}
 
 /// Fails unless the cluster level allows a feature.
-async fn require_level(rest: &Rest, level: Level, feature: &str) -> RestResult<()> {
+pub(crate) async fn require_level(rest: &Rest, level: Level, feature: &str) -> RestResult<()> {
     rest.backend.0.require_level(level, feature).await.map_err(|error| match error {
         TopicError::Precondition(text) => RestError::precondition(text),
         other => ApiError::Unavailable(other.to_string()).into(),

@@ -7,7 +7,7 @@ use crate::extract::{Extract, KnownNamespace};
 use crate::record_schemas::Stored;
 use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult, Text, names};
-use crate::route::{DELETE, GET, POST, PUT, Route};
+use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, PolicyOperation};
 use geminga_broker_catalog::{NamespaceError, Policies, ResourceGroup};
@@ -34,6 +34,12 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::other_methods::<KnownNamespace>(&member, read),
         Route::new(POST, &join, SuperUser, attach).doc("Put a namespace into a resource group"),
         Route::other_methods::<KnownNamespace>(&join, SuperUser),
+        Route::unsupported::<()>(
+            ANY,
+            "/admin/v2/resource-quotas/*",
+            Permission::Authenticated,
+            "resource quotas",
+        ),
     ]
 }
 

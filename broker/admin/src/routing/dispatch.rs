@@ -5,6 +5,7 @@ use super::{gzip, table};
 use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::{Call, Forwarder, envelope};
+use crate::functions::Functions;
 use crate::history::History;
 use crate::request::{Request, path_segments};
 use crate::response::{HttpResponse, RestError, RestResult, Retry, empty_response};
@@ -35,6 +36,7 @@ pub(crate) struct Dispatcher {
     pub(crate) history: History,
     redrives: RunningRedrives,
     amqp: AmqpServer,
+    functions: Arc<Functions>,
     failure_log: LogLimiter,
 }
 
@@ -47,6 +49,7 @@ impl Dispatcher {
     ) -> Arc<Self> {
         Arc::new(Self {
             core: node.core().clone(),
+            functions: Arc::new(Functions::start(node.core())),
             node,
             metadata_url: metadata_url.into(),
             limiters,
@@ -76,6 +79,7 @@ impl Dispatcher {
             metrics_level: self.core.config().metrics_level,
             limiters: self.limiters.clone(),
             amqp: self.amqp.clone(),
+            functions: self.functions.clone(),
         })
     }
 }
@@ -255,7 +259,7 @@ async fn audited(
 ) -> RestResult<HttpResponse> {
     let is_publish = route.permission == Permission::Topic(TopicOperation::Produce)
         || matches!(&req.segments[..], [api, _, _, _, last] if api == "api" && last == "publish");
-    let is_change = method != Method::GET && route.is_served() && !is_publish;
+    let is_change = method != Method::GET && route.is_served() && route.is_audited && !is_publish;
     let mut change =
         is_change.then(|| rest.session.audit(format!("{method} /{}", req.segments.join("/")))).flatten();
     let result = super::spans::traced(route, method, req, work).await;
@@ -289,10 +293,10 @@ fn resource(permission: Permission, req: &Request) -> Result<Resource, RestError
         Permission::Public | Permission::Authenticated | Permission::SuperUser | Permission::Metrics => {
             Resource::Cluster
         }
-        Permission::TenantAdmin if req.has_param("namespace") => {
+        Permission::TenantAdmin | Permission::Deploy if req.has_param("namespace") => {
             Resource::Tenant(req.namespace()?.tenant().clone())
         }
-        Permission::TenantAdmin => Resource::Tenant(req.tenant()?),
+        Permission::TenantAdmin | Permission::Deploy => Resource::Tenant(req.tenant()?),
         Permission::Namespace(_) if has_subscription => {
             Resource::NamespaceSubscription(req.namespace()?, req.subscription()?)
         }

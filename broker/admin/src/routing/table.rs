@@ -11,7 +11,7 @@ use crate::resources::{
     compaction, delayed_messages, explain, isolation, ledger_placement, load_report, lookup, messages,
     namespace_subscriptions, namespaces, offline_backlog, offload, overview, partitions, permissions,
     policies, properties, resource_groups, schemas, server, subscription_rates, subscriptions, tenant_quotas,
-    tenants, topic_stats, topics, unsupported_features,
+    tenants, topic_stats, topics,
 };
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
@@ -27,7 +27,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let groups = [
         server::routes(),
         openapi_routes(),
-        unsupported_features::routes(),
+        crate::resources::functions::routes(),
         crate::resources::transactions::routes(),
         crate::resources::backups::routes(),
         crate::resources::scalable::routes(),

@@ -57,7 +57,7 @@ fn every_route_has_a_permission_whose_resource_is_in_its_path() {
             Permission::Public | Permission::Authenticated | Permission::SuperUser | Permission::Metrics => {
                 &[]
             }
-            Permission::TenantAdmin => &["tenant"],
+            Permission::TenantAdmin | Permission::Deploy => &["tenant"],
             Permission::Namespace(_)
             | Permission::NamespacePolicy(_)
             | Permission::Acl(_)
@@ -161,7 +161,7 @@ fn openapi_describes_bodies_and_permissions_and_omits_missing_features() {
 /// This test also runs every handler, so it catches one that reads a path parameter that its route lacks.
 #[tokio::test]
 async fn documented_operations_answer_with_a_documented_status_or_a_client_error() {
-    let s = server().await;
+    let s = super::functions::with_worker().await;
     let document = openapi::document(&ROUTES, "1");
     let mut all = operations(&document);
     // Deletions come last, longest path first, so that the other requests find their resources.
@@ -170,8 +170,9 @@ async fn documented_operations_answer_with_a_documented_status_or_a_client_error
     for (method, template, operation) in all {
         let path = format!("/{}", fill(template).join("/"));
         let (status, _, body) = s.ask(&method.to_uppercase(), &path, "", "").await;
-        // The repair and offload routes need a cluster or an object store, which this server lacks.
-        let needs_more = status == 501 && (path.ends_with("/repair") || path.ends_with("/offload"));
+        // The repair and offload routes need a cluster or an object store, and others a running function worker.
+        let needs_more = (status == 501 && (path.ends_with("/repair") || path.ends_with("/offload")))
+            || (status == 503 && body.contains("no function worker has started"));
         let documented = operation["responses"][status.to_string()].is_object();
         assert!(documented || needs_more || (400..500).contains(&status), "{method} {path}: {status} {body}");
     }

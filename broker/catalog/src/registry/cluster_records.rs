@@ -53,7 +53,11 @@ impl<'a> ClusterRecords<'a> {
     /// The clusters for which a topic keeps a backlog.
     #[must_use]
     pub fn targets(&self, topic: &TopicName) -> Vec<String> {
-        if topic.is_persistent() { self.of_topic(topic) } else { Vec::new() }
+        if topic.is_persistent() && !crate::reserved::holds_package(topic) {
+            self.of_topic(topic)
+        } else {
+            Vec::new()
+        }
     }
 
     /// The clusters that a topic is replicated to, whether or not it is persistent.

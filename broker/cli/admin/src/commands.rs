@@ -1,9 +1,9 @@
 //! The commands of this crate. The doc comments here are the `--help` text.
 
 use crate::admin::{
-    acls, bookies, brokers, clusters, connections, dead_letters, diagnosis, groups, history, inventory,
-    mirror, namespaces, offload, queues, retained, schemas, secrets, subjects, subscriptions, support_bundle,
-    tenants, topics, transactions, users,
+    acls, bookies, brokers, clusters, connections, dead_letters, diagnosis, functions, groups, history,
+    inventory, mirror, namespaces, offload, queues, retained, schemas, secrets, subjects, subscriptions,
+    support_bundle, tenants, topics, transactions, users,
 };
 use crate::output::escape;
 use crate::session::{Connection, Options};
@@ -58,6 +58,9 @@ pub enum AdminCommand {
     /// Show Kafka consumer groups and their lag, reset their offsets, or delete one.
     #[command(alias = "group")]
     Groups(WithVerb<groups::Verb>),
+    /// List functions and connectors. `pulsar-admin` deploys them.
+    #[command(alias = "function")]
+    Functions(WithVerb<functions::Verb>),
     /// Show or delete MQTT sessions.
     #[command(alias = "session")]
     Sessions(WithVerb<inventory::Verb>),
@@ -136,6 +139,7 @@ impl AdminCommand {
             Self::Acls(it) => it.verb.run(&it.options.open()?).await,
             Self::Topics(it) => it.verb.run(&it.options.open()?).await,
             Self::Subscriptions(it) => it.verb.run(&it.options.open()?).await,
+            Self::Functions(it) => it.verb.run(&it.options.open()?).await,
             Self::Sessions(it) => it.verb.run(&it.options.open()?, &inventory::SESSIONS).await,
             Self::Queues(it) => it.verb.run(&it.options.open()?).await,
             Self::Exchanges(it) => it.verb.run(&it.options.open()?).await,

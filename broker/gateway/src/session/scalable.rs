@@ -1,4 +1,4 @@
-//! A session's operations for Pulsar's v5 API, whose clients are told of changes instead of polling.
+//! A session's operations for Pulsar's v5 API, whose clients watch for changes instead of polling.
 
 use super::Session;
 use geminga_broker_auth::TopicOperation;

@@ -116,6 +116,7 @@ pub async fn secure_node(cluster: &TestCluster, plugins: Plugins) -> Arc<Node> {
         super_users: set(&[SUPER_USER, "root-proxy"]),
         proxies: set(&["proxy", "root-proxy"]),
         metrics: set(&["monitor"]),
+        function_tenants: BTreeSet::new(),
     };
     let security = Some(Security { authenticator: Arc::new(TokenIsRole), roles });
     let node =

@@ -73,6 +73,27 @@ impl PolicyResolver {
     }
 
     fn resolve_records(&self, name: &TopicName, records: &Records) -> TopicPolicies {
+        let policies = self.combine(name, records);
+        if !reserved::holds_package(name) {
+            return policies;
+        }
+        // Of its namespace's policies, a package follows only those that say where data is stored.
+        let TopicPolicies { offload, target, storage_class, .. } = policies;
+        let plain =
+            self.combine(name, &Records { topic: None, namespace: None, broker: records.broker.clone() });
+        let backlog = BacklogRules { ttl_ms: None, size: None, age: None, retention: Retention::FOREVER };
+        TopicPolicies {
+            offload,
+            target,
+            storage_class,
+            backlog,
+            inactive: None,
+            compaction_threshold: None,
+            ..plain
+        }
+    }
+
+    fn combine(&self, name: &TopicName, records: &Records) -> TopicPolicies {
         let levels = records.levels();
         let auto_create = levels.first(
             |t| t.auto_subscription_creation,

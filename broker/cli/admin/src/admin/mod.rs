@@ -10,6 +10,7 @@ pub(crate) mod connections;
 mod cursor;
 pub(crate) mod dead_letters;
 pub(crate) mod diagnosis;
+pub(crate) mod functions;
 mod grants;
 pub(crate) mod groups;
 pub(crate) mod history;
