@@ -65,7 +65,8 @@ def release_5() -> Release:
     """Its broker needs a newer JDK than its clients."""
     java = tools.install_from_conda_forge("openjdk", "25") / "lib/jvm/bin/java"
     jars = tools.install_jars("pulsar", tools.PULSAR_5_VERSION, tools.CLIENTS / "java-v5/server.pom.xml")
-    return Release(str(java), jars, "transactionCoordinatorEnabled=true\n")
+    # Pulsar's own configuration file has that frame size. With the bookie's default, one message of 5 MiB stops all writes.
+    return Release(str(java), jars, "transactionCoordinatorEnabled=true\nnettyMaxFrameSizeBytes=5253120\n")
 
 
 def command(config: Path, bookies: int, release: Release) -> list[str]:
