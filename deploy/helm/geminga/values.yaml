@@ -220,6 +220,26 @@ backup:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 
+# Workers for functions and connectors. Read docs/operations/functions.md first: a function can act as a super user.
+functions:
+  enabled: false
+  # No image is published. Build deploy/functions/Dockerfile and push it to your registry.
+  image: geminga-functions:0.4.0
+  replicas: 2
+  # With tls: a secret with tls.crt and tls.key for the service and the pods, and ca.crt. It must have the CA of tls.secretName.
+  tlsSecretName: ""
+  # With authentication: a secret with the token of a super user, as token.
+  tokenSecretName: ""
+  javaOptions: -XX:MaxRAMPercentage=50
+  resources:
+    requests: {cpu: 500m, memory: 2Gi}
+    limits: {memory: 2Gi}
+  spread: {nodes: preferred, zones: preferred}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+
 # One address for clients outside Kubernetes.
 external:
   enabled: false

@@ -10,7 +10,7 @@ import java.util.Map;
 import java.util.Properties;
 
 /**
- * Runs many pulsar-admin calls in one JVM, against the URL in its argument.
+ * Runs many pulsar-admin calls in one JVM, against the URL in its first argument. Further arguments are settings, as KEY=VALUE.
  *
  * <p>The first output line lists every sub-command as group/name. Then each input line holds the arguments of one call,
  * separated by tabs, and is answered by one line: exit status, standard output and standard error, the last two in Base64.
@@ -26,7 +26,7 @@ public final class AdminShell {
         System.setOut(new PrintStream(out, true, StandardCharsets.UTF_8));
         System.setErr(new PrintStream(err, true, StandardCharsets.UTF_8));
         try {
-            serve(args[0], answers, out, err);
+            serve(args, answers, out, err);
         } catch (ReflectiveOperationException error) {
             error.printStackTrace(answers);
         }
@@ -34,10 +34,14 @@ public final class AdminShell {
         System.exit(0);
     }
 
-    private static void serve(String url, PrintStream answers, ByteArrayOutputStream out, ByteArrayOutputStream err)
+    private static void serve(String[] args, PrintStream answers, ByteArrayOutputStream out, ByteArrayOutputStream err)
             throws Exception {
         Properties properties = new Properties();
-        properties.put("webServiceUrl", url);
+        properties.put("webServiceUrl", args[0]);
+        for (int index = 1; index < args.length; index++) {
+            String[] setting = args[index].split("=", 2);
+            properties.put(setting[0], setting[1]);
+        }
         Class<?> type = Class.forName("org.apache.pulsar.admin.cli.PulsarAdminTool");
         Object tool = type.getConstructor(Properties.class).newInstance(properties);
         Field commander = type.getDeclaredField("commander");

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.tools import CACHE
+from harness.tools import CACHE, REPOSITORY
 
 from .support import HERE
 
@@ -30,7 +30,7 @@ class Reply:
 
 def class_path() -> str:
     """Fetches the tool's packages, once, and returns their class path."""
-    pom, saved = HERE / "pom.xml", CACHE / "pulsar-admin.classpath"
+    pom, saved = REPOSITORY / "deploy/functions/admin.pom.xml", CACHE / "pulsar-admin.classpath"
     fresh = saved.exists() and saved.stat().st_mtime >= pom.stat().st_mtime
     if not fresh or not all(Path(jar).exists() for jar in saved.read_text().split(":")):
         CACHE.mkdir(parents=True, exist_ok=True)

@@ -18,6 +18,7 @@ UNITS = ROOT / "deploy/systemd"
 EXTERNAL_ETCD = "etcd.bundled=false,externalEtcd.endpoints="
 
 # Values that differ from examples/secure.yaml, and a part of the error that they must cause.
+FUNCTIONS = "--set=functions.enabled=true,functions.tlsSecretName=a,functions.tokenSecretName=b"
 REFUSED = {
     "tls.secretName=": "clients have no TLS",
     "clusterTls.secretName=": "nodes have no mutual TLS",
@@ -48,6 +49,8 @@ REFUSED = {
     "backup.schedule=@daily": "needs backup.url",
     "backup.url=s3://backups": "Set backup.schedule",
     "backup.schedule=@daily,backup.url=s3://backups": "need backup.tokenSecretName",
+    "functions.enabled=true": "need functions.tlsSecretName",
+    "functions.enabled=true,functions.tlsSecretName=t": "need functions.tokenSecretName",
 }
 
 
@@ -76,6 +79,9 @@ def test_chart_values():
         ("--set=bookie.zoneFromNode=true,image.tag=0.3.0", "node-zone", False),
         ("--set-json=broker.config.service.ledger_entries=2e6", "service.ledger_entries = 2000000\n", True),
         ("", "etcd_compaction", False),
+        ("", "function_workers", False),
+        (FUNCTIONS, 'function_workers = ["https://geminga-functions.default.svc.cluster.local:6750"]', True),
+        (FUNCTIONS, "--tls-key-file=/run/geminga/tls/tls.key --token-file=/run/geminga/token/token", True),
     ],
 )
 def test_chart_manifests(flags, text, is_present):
@@ -115,6 +121,14 @@ def test_compose_files(files):
     (build,) = (service["build"] for service in services if "build" in service)
     assert Path(build["context"]) == ROOT and ROOT / build["dockerfile"] == images.DOCKERFILE
     assert {port["host_ip"] for service in services for port in service.get("ports", [])} == {"127.0.0.1"}
+
+
+def test_compose_adds_a_function_worker():
+    tools.require("docker-compose")
+    flags = [f"--file={ROOT}/deploy/compose/{name}" for name in ("compose.yaml", "functions.yaml")]
+    services = json.loads(run("docker-compose", *flags, "config", "--format=json"))["services"]
+    assert Path(services["functions"]["build"]["context"], "Dockerfile").exists() and "ports" not in services["functions"]
+    assert {"GEMINGA_BROKER_SERVICE_FUNCTION_WORKERS", "TMPDIR"} <= set(services["broker-2"]["environment"])
 
 
 def test_units(tmp_path):

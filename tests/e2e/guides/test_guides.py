@@ -11,8 +11,13 @@ from harness.processes import run
 from harness.server import Server
 from harness.tools import GUIDES
 
-# The tests of transactions run these.
-JAVA_PROGRAMS = {"pipeline": "Pipeline.java", "flink": "flink/src/main/java/RunningCount.java"}
+# The tests of transactions and functions run these.
+JAVA_PROGRAMS = {
+    "pipeline": "Pipeline.java",
+    "flink": "flink/src/main/java/RunningCount.java",
+    "debezium": "debezium/src/main/java/PostgresChanges.java",
+    "functions": "functions/WordCount.java",
+}
 # The tests of MQTT and AMQP run these, with the clients that they need.
 PROTOCOL_PROGRAMS = {"telemetry.py", "task_queue.py"}
 # These pages show code, but have no program beside them.

@@ -127,6 +127,10 @@ link_port: 6670
 relay: {{ or $v.broker.relay $v.external.enabled }}
 quorum: {{ quote $v.quorum }}
 service.storage_class: {{ if eq (toString $v.storageClass) "object" }}object{{ end }}
+{{- if include "geminga.hasFunctions" . }}
+service.function_workers: ["{{ empty $v.tls.secretName | ternary "http" "https" }}://{{ include "geminga.name" . }}-functions.{{ include "geminga.services" . }}:6750"]
+service.function_workers_ca_file: {{ if $v.tls.secretName }}/run/geminga/tls/ca.crt{{ end }}
+{{- end }}
 tls.cert_file: {{ if $v.tls.secretName }}/run/geminga/tls/tls.crt{{ end }}
 tls.key_file: {{ if $v.tls.secretName }}/run/geminga/tls/tls.key{{ end }}
 tls.ca_file: {{ if $v.tls.clientCaSecretName }}/run/geminga/client-ca/ca.crt{{ end }}

@@ -103,6 +103,11 @@ rocketmq: 8081
 {{- end }}
 {{- end }}
 
+{{/* Not empty if there are function workers. The value is missing after an upgrade with --reuse-values. */}}
+{{- define "geminga.hasFunctions" -}}
+{{ if (.Values.functions | default dict).enabled }}true{{ end }}
+{{- end }}
+
 {{/* Not empty if image.tag names a release that lacks the commands and keys of this chart's. */}}
 {{- define "geminga.hasEarlierImage" -}}
 {{ if regexMatch "^v?0[.][123]([.@-]|$)" (toString .Values.image.tag) }}true{{ end }}

@@ -1,7 +1,7 @@
-<!-- The packages of `pulsar-admin`, for pulsar_admin.py. -->
+<!-- The jars of `pulsar-admin`. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>geminga.test</groupId>
+  <groupId>geminga.local</groupId>
   <artifactId>pulsar-admin</artifactId>
   <version>1</version>
   <packaging>pom</packaging>

@@ -1,0 +1,38 @@
+<!-- The jars of Apache Pulsar's function worker. Pulsar 5 needs a newer JDK than 17. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>geminga.local</groupId>
+  <artifactId>function-worker</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <properties>
+    <pulsar.version>4.2.4</pulsar.version>
+  </properties>
+  <dependencyManagement>
+    <dependencies>
+      <!-- Selects the versions with which Pulsar is built. -->
+      <dependency>
+        <groupId>org.apache.pulsar</groupId>
+        <artifactId>pulsar</artifactId>
+        <version>${pulsar.version}</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
+  <dependencies>
+    <dependency>
+      <groupId>org.apache.pulsar</groupId>
+      <artifactId>pulsar-functions-worker</artifactId>
+      <version>${pulsar.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.logging.log4j</groupId>
+      <artifactId>log4j-slf4j2-impl</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.logging.log4j</groupId>
+      <artifactId>log4j-core</artifactId>
+    </dependency>
+  </dependencies>
+</project>

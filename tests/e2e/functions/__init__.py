@@ -1,0 +1,1 @@
+"""Pulsar's function worker with the launcher of deploy/functions."""
