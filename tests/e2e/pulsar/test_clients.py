@@ -1,10 +1,12 @@
 """Each official client's basic features, and the comparison with Apache Pulsar's recorded behaviour."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from benchmarks import apache_pulsar
 from clients.java_program import JAVA
 from harness import tools
 from harness.processes import run, run_script
@@ -41,3 +43,12 @@ def test_java(server: Server, classpath: str) -> None:
 def test_probe(server: Server) -> None:
     files = ["--expect", HERE / "probe.pulsar.txt", "--differences", HERE / "probe.differences.md"]
     run_script("e2e.pulsar.probe", "--url", server.url, "--http", server.http, *files)
+
+
+@pytest.mark.long
+def test_pulsar_5_differs_from_the_recorded_release_as_listed(tmp_path: Path) -> None:
+    release = apache_pulsar.release_5()
+    as_recorded = replace(release, settings=f"{release.settings}transactionCoordinatorEnabled=false\n")
+    files = ["--expect", HERE / "probe.pulsar.txt", "--differences", HERE / "probe.pulsar-5.md"]
+    with apache_pulsar.standalone(tmp_path, bookies=1, release=as_recorded) as service:
+        run_script("e2e.pulsar.probe", "--url", service.url, "--http", service.http, *files)

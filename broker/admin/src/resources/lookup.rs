@@ -30,6 +30,8 @@ pub(crate) fn routes() -> Vec<Route> {
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct LookupData {
+    /// As in Pulsar 5.
+    broker_id: String,
     broker_url: String,
     /// Empty without TLS. Old C++ clients require this field.
     broker_url_ssl: String,
@@ -49,6 +51,7 @@ async fn lookup(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Jso
     let listener = req.query(LISTENER).or_else(|| req.headers.get("X-Pulsar-ListenerName")?.to_str().ok());
     let served = rest.backend.lookup(topic, listener).await?;
     Ok(Json(LookupData {
+        broker_id: served.broker_id,
         broker_url: served.broker_url.clone(),
         broker_url_ssl: served.broker_url_tls.clone().unwrap_or_default(),
         broker_url_tls: served.broker_url_tls,
