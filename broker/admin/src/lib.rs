@@ -16,7 +16,7 @@
 //! | `fan_out`, `every_broker`, `forward` | operations on topics of several brokers; on all brokers; on one |
 //! | `concurrent`, `maps` | concurrent futures and maps that generate little code |
 //! | `explain`, `browse` | explain and doctor; browsing and redrive |
-//! | `functions` | packages, function state, and requests to the function workers |
+//! | `functions`, `function_table` | packages and requests to the function workers; the table of function state |
 //! | `human`, `paths` | numbers, sizes and durations for people; the paths of outgoing requests |
 //! | `support` | the settings and recent warnings for support bundles |
 //! | `stats` | the figures of a topic that only `/metrics` reports |
@@ -40,6 +40,7 @@ mod explain;
 mod extract;
 mod fan_out;
 mod forward;
+mod function_table;
 mod functions;
 #[cfg(feature = "test-util")]
 pub mod fuzz;

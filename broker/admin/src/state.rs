@@ -1,22 +1,25 @@
 //! The broker access and settings that are passed to every handler.
 
+use crate::api::ApiError;
 use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::Forwarder;
-use crate::functions::Functions;
+use crate::function_table::FunctionTable;
 use crate::history;
 use crate::request::Request;
+use crate::response::{RestError, RestResult};
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_gateway::Session;
 use geminga_broker_node::balancing::Balancing;
-use geminga_broker_rules::MetricsLevel;
+use geminga_broker_rules::{MetricsLevel, TopicError};
 use geminga_broker_schema::{History, SchemaRegistry};
 use geminga_broker_websocket::gateway::Gateway;
 use geminga_common::clock::Clock;
 use geminga_common::connections::PortLimiters;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Access to the broker for one request. It exists only after the request has been authorized.
 #[derive(Clone)]
@@ -37,7 +40,9 @@ pub(crate) struct Rest {
     /// The connection limiters of the broker's ports, read for the connection metrics.
     pub(crate) limiters: PortLimiters,
     pub(crate) amqp: AmqpServer,
-    pub(crate) functions: Arc<Functions>,
+    pub(crate) function_table: Arc<FunctionTable>,
+    /// The client for the function workers, which is built for the first request to them.
+    pub(crate) worker_client: Arc<OnceLock<reqwest::Client>>,
 }
 
 impl Rest {
@@ -57,4 +62,12 @@ impl Rest {
             address,
         )
     }
+}
+
+/// Fails unless the cluster level allows a feature.
+pub(crate) async fn require_level(rest: &Rest, level: Level, feature: &str) -> RestResult<()> {
+    rest.backend.0.require_level(level, feature).await.map_err(|error| match error {
+        TopicError::Precondition(text) => RestError::precondition(text),
+        other => ApiError::Unavailable(other.to_string()).into(),
+    })
 }

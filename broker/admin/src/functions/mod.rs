@@ -2,7 +2,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `table`, `row` | the state table that holds function state and the list of packages; its stored format |
+//! | `table` | operations on the table that holds function state and the list of packages |
 //! | `packages`, `contents` | the list of a namespace's packages; the topics that hold their bytes |
 //! | `form` | multipart forms, whose file is stored while it arrives |
 //! | `workers` | requests to the workers |
@@ -10,20 +10,5 @@
 pub(crate) mod contents;
 pub(crate) mod form;
 pub(crate) mod packages;
-pub(crate) mod row;
 pub(crate) mod table;
 pub(crate) mod workers;
-
-use geminga_broker_gateway::Core;
-
-/// What a broker keeps for functions while it runs.
-pub(crate) struct Functions {
-    pub(crate) table: table::FunctionTable,
-    pub(crate) workers: workers::Workers,
-}
-
-impl Functions {
-    pub(crate) fn start(core: &Core) -> Self {
-        Self { table: table::FunctionTable::register(core), workers: workers::Workers::default() }
-    }
-}

@@ -2,9 +2,10 @@
 //! deleted, so a crash can only leave contents without a package.
 
 use super::contents::{self, Contents};
-use super::row::{PACKAGE_PREFIX, Row};
-use super::table::{self, Operation};
+use super::table;
 use crate::api::ApiError;
+use crate::function_table::Operation;
+use crate::function_table::row::{PACKAGE_PREFIX, Row};
 use crate::response::{RestError, RestResult};
 use crate::state::Rest;
 use geminga_api::functions::{FunctionKind, PackageMetadata};

@@ -1,9 +1,10 @@
 //! Requests to the function workers. A worker accepts only those with its secret, and trusts the broker's checks.
 
-use super::row::SECRET_KEY;
-use super::table::{self, Operation};
+use super::table;
 use crate::api::ApiError;
 use crate::forward::Call;
+use crate::function_table::Operation;
+use crate::function_table::row::SECRET_KEY;
 use crate::response::{RestError, RestResult, Retry};
 use crate::state::Rest;
 use axum::http::{Method, StatusCode, header};
@@ -14,7 +15,6 @@ use geminga_common::watched_files::File;
 use reqwest::{Certificate, Client, Response};
 use serde::de::DeserializeOwned;
 use std::error::Error;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The namespace in which the workers keep their topics. The first worker creates it.
@@ -24,10 +24,6 @@ const SECRET_HEADER: &str = "x-geminga-worker-secret";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A worker downloads and examines a package before it answers.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-
-/// The HTTP client, which is built for the first request.
-#[derive(Default)]
-pub(crate) struct Workers(OnceLock<Client>);
 
 fn urls(rest: &Rest) -> &[String] {
     &rest.forwarder.core.config().function_workers
@@ -54,7 +50,7 @@ fn describe(error: &reqwest::Error) -> String {
 }
 
 fn client(rest: &Rest) -> RestResult<&Client> {
-    let built = &rest.functions.workers.0;
+    let built = &rest.worker_client;
     if let Some(client) = built.get() {
         return Ok(client);
     }

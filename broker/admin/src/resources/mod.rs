@@ -63,11 +63,7 @@ pub(super) mod transactions;
 pub(super) mod users;
 pub(super) mod websocket;
 
-use crate::api::ApiError;
-use crate::response::{RestError, RestResult};
-use crate::state::Rest;
-use geminga_broker_rules::TopicError;
-use geminga_common::metadata::cluster_level::Level;
+use crate::state::require_level;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -78,14 +74,6 @@ type Properties = BTreeMap<String, String>;
 /// Always empty.
 #[derive(Serialize, JsonSchema)]
 struct EmptyObject {}
-
-/// Fails unless the cluster level allows a feature.
-pub(crate) async fn require_level(rest: &Rest, level: Level, feature: &str) -> RestResult<()> {
-    rest.backend.0.require_level(level, feature).await.map_err(|error| match error {
-        TopicError::Precondition(text) => RestError::precondition(text),
-        other => ApiError::Unavailable(other.to_string()).into(),
-    })
-}
 
 /// The pattern of a path below a namespace.
 fn namespace_path(suffix: &str) -> String {

@@ -5,7 +5,7 @@ use super::{gzip, table};
 use crate::backend::Backend;
 use crate::browse::RunningRedrives;
 use crate::forward::{Call, Forwarder, envelope};
-use crate::functions::Functions;
+use crate::function_table::FunctionTable;
 use crate::history::History;
 use crate::request::{Request, path_segments};
 use crate::response::{HttpResponse, RestError, RestResult, Retry, empty_response};
@@ -26,7 +26,7 @@ use geminga_common::connections::PortLimiters;
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
 use geminga_common::log_limit::LogLimiter;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub(crate) struct Dispatcher {
     pub(crate) core: Arc<Core>,
@@ -36,7 +36,8 @@ pub(crate) struct Dispatcher {
     pub(crate) history: History,
     redrives: RunningRedrives,
     amqp: AmqpServer,
-    functions: Arc<Functions>,
+    function_table: Arc<FunctionTable>,
+    worker_client: Arc<OnceLock<reqwest::Client>>,
     failure_log: LogLimiter,
 }
 
@@ -49,7 +50,8 @@ impl Dispatcher {
     ) -> Arc<Self> {
         Arc::new(Self {
             core: node.core().clone(),
-            functions: Arc::new(Functions::start(node.core())),
+            function_table: Arc::new(FunctionTable::register(node.core())),
+            worker_client: Arc::default(),
             node,
             metadata_url: metadata_url.into(),
             limiters,
@@ -79,7 +81,8 @@ impl Dispatcher {
             metrics_level: self.core.config().metrics_level,
             limiters: self.limiters.clone(),
             amqp: self.amqp.clone(),
-            functions: self.functions.clone(),
+            function_table: self.function_table.clone(),
+            worker_client: self.worker_client.clone(),
         })
     }
 }

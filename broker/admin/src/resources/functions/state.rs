@@ -1,9 +1,9 @@
 //! The state of functions, for the workers' state provider. Pulsar keeps it in another service.
 
 use super::FunctionName;
-use crate::functions::row::Row;
-use crate::functions::row::state_prefix;
-use crate::functions::table::{self, Operation};
+use crate::function_table::Operation;
+use crate::function_table::row::{Row, state_prefix};
+use crate::functions::table;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::resources::inventory::required;

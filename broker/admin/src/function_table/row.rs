@@ -3,7 +3,7 @@
 //! | Key | Value |
 //! |---|---|
 //! | `s/FUNCTION/KEY` | a value of the function's state |
-//! | `p/KIND/NAME/VERSION` | a [package](super::packages::Package), as JSON |
+//! | `p/KIND/NAME/VERSION` | a [package](crate::functions::packages::Package), as JSON |
 //! | `w` | the secret with which brokers call the workers |
 //!
 //! | Bytes | Field |
@@ -22,8 +22,8 @@ const FORMAT: u8 = 1;
 
 /// The first bytes of the keys whose rows count against the tenant's storage quota.
 pub(super) const CHARGED_KINDS: &[u8] = b"sp";
-pub(super) const PACKAGE_PREFIX: &str = "p/";
-pub(super) const SECRET_KEY: &str = "w";
+pub(crate) const PACKAGE_PREFIX: &str = "p/";
+pub(crate) const SECRET_KEY: &str = "w";
 
 pub(crate) fn state_prefix(function: &str) -> String {
     format!("s/{function}/")
