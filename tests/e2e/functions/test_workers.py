@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 import urllib.error
 import urllib.request
 
@@ -117,6 +118,10 @@ def test_an_update_runs_the_new_file_and_a_deletion_leaves_nothing(site, admin, 
     eventually(lambda: listed(site, namespace)["count"]["running"] == 0, "it has stopped")
     producer.send("waiting")
     eventually(lambda: listed(site, namespace)["count"]["backlog"] == 1, "the list has the backlog")
+    console = f"{site.url('https', 'https', BROKERS[0])}/console/functions?namespace={namespace}"
+    request = urllib.request.Request(console, headers={"Authorization": f"Bearer {token('shop-admin')}"})
+    with urllib.request.urlopen(request, context=site.tls) as page:
+        assert re.search(r'>count<.*>0 of 1<.*<td class="n">1</td>', page.read().decode(), re.DOTALL)
     admin(f"functions delete {count}")
     assert not admin(f"packages list-versions {package}").split()
     assert site.rest()("GET", "tenants/shop/users") == [] and site.rest()("GET", f"namespaces/{namespace}/permissions") == {}

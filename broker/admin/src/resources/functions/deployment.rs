@@ -65,8 +65,14 @@ async fn restart(rest: &Rest, req: &Request, function: &FunctionName) -> RestRes
     Ok(Streamed(empty_response(StatusCode::NO_CONTENT)))
 }
 
-/// Only super users may have a worker open a file or a connection, or a package of another tenant.
-fn check_urls(rest: &Rest, function: &FunctionName, fields: &Fields, has_file: bool) -> RestResult<()> {
+/// Checks where the worker would get the code. Only super users may have it open a file, a connection, or a package of
+/// another tenant.
+fn check_code_sources(
+    rest: &Rest,
+    function: &FunctionName,
+    fields: &Fields,
+    has_file: bool,
+) -> RestResult<()> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct SinkConfig {
@@ -112,7 +118,7 @@ async fn deploy(rest: &Rest, req: &Request, function: &FunctionName, method: Met
         let call = Call { content_type, body, ..call.clone() };
         async move { relay(rest, &call).await }
     };
-    let checked = check_urls(rest, function, &fields, file.is_some());
+    let checked = check_code_sources(rest, function, &fields, file.is_some());
     if let Some(file) = file.as_ref().filter(|_| checked.is_err()) {
         contents::discard(rest, namespace, &file.id).await;
     }

@@ -53,7 +53,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// The request as a worker gets it. The path is encoded anew, so that the worker reads the names that were authorized.
+/// The request as a worker gets it. The path is encoded again, so that the worker reads the names that were authorized.
 pub(super) fn call_of(method: &Method, req: &Request) -> RestResult<Call> {
     let mut target = String::new();
     for segment in &req.segments {
