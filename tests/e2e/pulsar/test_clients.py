@@ -51,4 +51,7 @@ def test_pulsar_5_differs_from_the_recorded_release_as_listed(tmp_path: Path) ->
     as_recorded = replace(release, settings=f"{release.settings}transactionCoordinatorEnabled=false\n")
     files = ["--expect", HERE / "probe.pulsar.txt", "--differences", HERE / "probe.pulsar-5.md"]
     with apache_pulsar.standalone(tmp_path, bookies=1, release=as_recorded) as service:
+        # Most probes skip the lookup, and Pulsar refuses them until it has loaded the bundle.
+        for number in range(400):
+            service.get(f"/lookup/v2/topic/persistent/public/default/topic-{number}")
         run_script("e2e.pulsar.probe", "--url", service.url, "--http", service.http, *files)
