@@ -85,14 +85,9 @@ async fn describe(
 ) -> RestResult<Option<FunctionSummary>> {
     let path = FunctionName { namespace: namespace.clone(), name: name.clone() }.path(kind);
     let Some(settings) = workers::get::<Settings>(rest, path.clone()).await? else { return Ok(None) };
-    let (running, mut problems): (u32, Vec<String>) =
-        match workers::get::<Status>(rest, path + "/status").await {
-            Ok(None) => return Ok(None),
-            Ok(Some(status)) => {
-                (status.num_running, status.instances.into_iter().filter_map(|it| it.status.error).collect())
-            }
-            Err(error) => (0, vec![format!("The status is unknown: {}", error.reason)]),
-        };
+    let Some(status) = workers::get::<Status>(rest, path + "/status").await? else { return Ok(None) };
+    let running = status.num_running;
+    let mut problems: Vec<_> = status.instances.into_iter().filter_map(|it| it.status.error).collect();
     problems.retain(|problem| !problem.is_empty());
     problems.dedup();
     if kind == FunctionKind::Function && settings.processing_guarantees.as_deref() == Some("EFFECTIVELY_ONCE")
