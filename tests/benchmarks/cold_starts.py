@@ -96,7 +96,7 @@ def parallel_gets(store: S3, port: int) -> float:
     return sum(sizes.values()) / 1e6 / (time.monotonic() - begun)
 
 
-def read_beside_gets(binary: Path, plan: Plan, config: Path, store: S3, port: int) -> str:
+def read_beside_gets(binary: Path, plan: Plan, config: Path, store: S3, port: int, consumer: tiered.Consumer) -> str:
     """The cells of the result and the target, for the store at `port`."""
     config.write_text(tiering(port))
     consumed, fetched = [], []
@@ -104,7 +104,7 @@ def read_beside_gets(binary: Path, plan: Plan, config: Path, store: S3, port: in
     for _ in range(plan.rounds + 1):
         fetched.append(parallel_gets(store, port))
         with geminga.standalone(binary, config.parent, config) as service:
-            consumed.append(tiered.read_back(service, plan)["mb_per_second"])
+            consumed.append(tiered.read_back(service, plan, consumer)["mb_per_second"])
     ours, theirs = median(consumed[1:]), median(fetched[1:])
     verdict = "" if ours >= OFFLOAD_RATIO_MIN * theirs else ", missed"
     return f"{number(ours)} and {number(theirs)} MB/s: {ours / theirs:.2f} | ≥ {OFFLOAD_RATIO_MIN}{verdict}"
@@ -113,15 +113,17 @@ def read_beside_gets(binary: Path, plan: Plan, config: Path, store: S3, port: in
 def offloaded_history(binary: Path, plan: Plan, root: Path) -> str:
     tools.install_s3_server()
     with tiered.offloaded_topic(binary, Path(tempfile.mkdtemp(dir=root)), plan) as (config, store):
-        local = read_beside_gets(binary, plan, config, store, store.port)
+        local = read_beside_gets(binary, plan, config, store, store.port, tiered.go_client)
+        bare = read_beside_gets(binary, plan, config, store, store.port, tiered.bare_client)
         shaper = Shaper(cargo.example("s3_shaper"), store.port)
         try:
             shaper.set(**DISTANT)
-            distant = read_beside_gets(binary, plan, config, store, shaper.port)
+            distant = read_beside_gets(binary, plan, config, store, shaper.port, tiered.go_client)
         finally:
             shaper.process.kill()
             shaper.process.wait()
     return (
         f"| A consumer of offloaded history, and parallel GETs of its objects | {local} |\n"
-        f"| The same, if the store's latency and bandwidth are the limit | {distant} |"
+        f"| The same, with a bare consumer that keeps no message | {bare} |\n"
+        f"| The first, if the store's latency and bandwidth are the limit | {distant} |"
     )

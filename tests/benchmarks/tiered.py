@@ -2,14 +2,14 @@
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from e2e.tiering.s3 import KEYS, S3, tiering
 from harness.waiting import wait_until
 
-from . import geminga, load
+from . import bulk_client, geminga, load
 from .plan import Plan
 from .results import Sample
 from .service import TOPICS, Service
@@ -17,6 +17,8 @@ from .service import TOPICS, Service
 TOPIC = "offloaded"
 PATH = f"{TOPICS}/{TOPIC}"
 MESSAGE_SIZE = 16 << 10
+
+Consumer = Callable[[Service, Plan], Sample]
 
 
 def metric(service: Service, name: str) -> float:
@@ -31,15 +33,26 @@ def is_offloaded(service: Service) -> bool:
     return bool(state["status"] == "SUCCESS")
 
 
-def read(service: Service, plan: Plan) -> Sample:
-    sample = load.run(service, plan, mode="drain", topic=TOPIC, size=MESSAGE_SIZE, messages=plan.tiered_messages)
+def go_client(service: Service, plan: Plan) -> Sample:
+    return load.run(service, plan, mode="drain", topic=TOPIC, size=MESSAGE_SIZE, messages=plan.tiered_messages)
+
+
+def bare_client(service: Service, plan: Plan) -> Sample:
+    """Keeps no message, and so leaves the CPU to the server and the store."""
+    with bulk_client.started(service.url, 1, load.TIMEOUT_SECONDS, "-subscription=s0", f"-drain={plan.tiered_messages}") as client:
+        seconds = client.run([f"public/default/{TOPIC}"]).seconds
+    return {"mb_per_second": plan.tiered_messages * MESSAGE_SIZE / 1e6 / seconds}
+
+
+def read(service: Service, plan: Plan, consumer: Consumer = go_client) -> Sample:
+    sample = consumer(service, plan)
     service.request("DELETE", f"{PATH}/subscription/s0?force=true")
     fetched = metric(service, "geminga_offload_received_bytes_total")
     return sample | {"share_from_store": fetched / (plan.tiered_messages * MESSAGE_SIZE)}
 
 
-def read_back(service: Service, plan: Plan) -> Sample:
-    sample = read(service, plan)
+def read_back(service: Service, plan: Plan, consumer: Consumer = go_client) -> Sample:
+    sample = read(service, plan, consumer)
     if sample["share_from_store"] < 1:
         raise RuntimeError(f"only {sample['share_from_store']:.0%} of the bytes came from the object store")
     return sample

@@ -2,7 +2,7 @@
 //
 // Each line on standard input lists topics as TENANT/NAMESPACE/NAME. Once all have a receipt, the program prints one line
 // of JSON. Its producers stay connected until standard input is closed. With an HTTP URL, it creates the topics over REST
-// instead, on a broker that must own them.
+// instead, on a broker that must own them. With -drain, it consumes them.
 //
 // It has one connection per broker and no state per topic, so it leaves the CPU to the servers. It retries at a fixed
 // interval, so a measured time does not depend on a client's exponential backoff.
@@ -73,7 +73,8 @@ func main() {
 	c := &client{connections: map[string]*connection{}}
 	flag.StringVar(&c.serviceURL, "url", "", "service URL, or the HTTP URL of a broker")
 	flag.BoolVar(&c.closeProducers, "close", false, "close each producer after its receipt")
-	flag.StringVar(&c.subscription, "subscription", "", "a subscription to create with each producer")
+	flag.StringVar(&c.subscription, "subscription", "", "a subscription to create with each producer, or to drain")
+	backlog := flag.Int("drain", 0, "consume this many messages of the load program from each topic, instead of publishing")
 	concurrency := flag.Int("concurrency", 64, "topics in progress at a time")
 	flag.Parse()
 	action := c.publish
@@ -85,6 +86,8 @@ func main() {
 		action = func(topic string) { createOverREST(transport, c.serviceURL, topic) }
 	case !strings.HasPrefix(c.serviceURL, pulsarScheme):
 		log.Fatalf("-url must start with %s or http://", pulsarScheme)
+	case *backlog > 0:
+		action = func(topic string) { drainTopic(c.serviceURL, topic, c.subscription, *backlog) }
 	}
 	fmt.Println("ready")
 	lines := bufio.NewScanner(os.Stdin)

@@ -16,10 +16,14 @@ import (
 const (
 	typeConnect         = 2
 	typeConnected       = 3
+	typeSubscribe       = 4
 	typeProducer        = 5
 	typeSend            = 6
 	typeSendReceipt     = 7
 	typeSendError       = 8
+	typeMessage         = 9
+	typeAck             = 10
+	typeFlow            = 11
 	typeSuccess         = 13
 	typeError           = 14
 	typeCloseProducer   = 15
@@ -129,8 +133,14 @@ func readCommand(input io.Reader) (kind uint64, body message, err error) {
 	if _, err := io.ReadFull(input, command); err != nil {
 		return 0, nil, err
 	}
-	kind = command.field(1).number
-	return kind, command.field(protowire.Number(kind)).bytes, nil
+	kind, body = command.command()
+	return kind, body, nil
+}
+
+// command returns the type and the body of a BaseCommand.
+func (m message) command() (kind uint64, body message) {
+	kind = m.field(1).number
+	return kind, m.field(protowire.Number(kind)).bytes
 }
 
 // parseResponse returns false for a command that ends no request.
