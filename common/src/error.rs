@@ -50,6 +50,13 @@ pub trait Coded: std::error::Error {
     }
 }
 
+/// An error's message, followed by those of its causes. That of an HTTP client alone only names the URL.
+pub fn with_causes(error: impl std::error::Error) -> String {
+    let first: &dyn std::error::Error = &error;
+    let chain = std::iter::successors(Some(first), |error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
 impl Code {
     /// The code's number: the `nnnn` of `GM-nnnn`.
     #[must_use]

@@ -6,6 +6,7 @@
 use crate::AuthError;
 use crate::token::{ClaimRules, Key, RSA, Token};
 use geminga_common::clock::Mono;
+use geminga_common::error::with_causes;
 use geminga_common::watched_files::{File, FileError};
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
@@ -136,7 +137,7 @@ impl Oidc {
             builder = builder.tls_certs_only(self.roots.clone());
         }
         let client = if uses_tls { builder.https_only(true) } else { builder.no_proxy() };
-        let client = client.build().map_err(describe)?;
+        let client = client.build().map_err(with_causes)?;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let discovery: Discovery = get_json(&client, &url).await?;
         if discovery.issuer != issuer {
@@ -177,19 +178,13 @@ impl Issuer {
     }
 }
 
-/// An error with its causes. reqwest's own message only names the URL.
-fn describe(error: reqwest::Error) -> String {
-    let chain = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
 async fn get_json<T: DeserializeOwned>(client: &Client, url: &str) -> Result<T, String> {
-    let mut response = client.get(check_url(url)?).send().await.map_err(describe)?;
+    let mut response = client.get(check_url(url)?).send().await.map_err(with_causes)?;
     if !response.status().is_success() {
         return Err(format!("{url} answered {}", response.status()));
     }
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+    while let Some(chunk) = response.chunk().await.map_err(with_causes)? {
         body.extend_from_slice(&chunk);
         if body.len() > RESPONSE_MAX {
             return Err(format!("{url} answered with more than {RESPONSE_MAX} bytes"));

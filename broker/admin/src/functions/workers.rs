@@ -9,12 +9,11 @@ use crate::response::{RestError, RestResult, Retry};
 use crate::state::Rest;
 use axum::http::{Method, StatusCode, header};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use geminga_common::error::Code;
+use geminga_common::error::{Code, with_causes};
 use geminga_common::names::NamespaceName;
 use geminga_common::watched_files::File;
 use reqwest::{Certificate, Client, Response};
 use serde::de::DeserializeOwned;
-use std::error::Error;
 use std::time::Duration;
 
 /// The namespace in which the workers keep their topics. The first worker creates it.
@@ -43,12 +42,6 @@ fn unreachable(reason: impl std::fmt::Display) -> RestError {
     RestError::unavailable(Retry::Never, format!("{}: {reason}", Code::WORKER_UNREACHABLE))
 }
 
-/// An error with its causes. reqwest's own message only names the URL.
-fn describe(error: &reqwest::Error) -> String {
-    let chain = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
 fn client(rest: &Rest) -> RestResult<&Client> {
     let built = &rest.worker_client;
     if let Some(client) = built.get() {
@@ -58,12 +51,12 @@ fn client(rest: &Rest) -> RestResult<&Client> {
     let mut builder = Client::builder().no_proxy().connect_timeout(CONNECT_TIMEOUT).read_timeout(SILENCE_MAX);
     if !ca_file.as_os_str().is_empty() {
         let roots = Certificate::from_pem_bundle(&File::read(ca_file).map_err(unreachable)?.utf8());
-        builder = builder.tls_certs_only(roots.map_err(|error| unreachable(describe(&error)))?);
+        builder = builder.tls_certs_only(roots.map_err(|error| unreachable(with_causes(error)))?);
     } else if urls(rest).iter().all(|url| url.starts_with("http:")) {
         // A machine without CA certificates must not fail here.
         builder = builder.tls_certs_only([]);
     }
-    let client = builder.build().map_err(|error| unreachable(describe(&error)))?;
+    let client = builder.build().map_err(|error| unreachable(with_causes(error)))?;
     Ok(built.get_or_init(|| client))
 }
 
@@ -100,11 +93,13 @@ pub(crate) async fn send(rest: &Rest, call: &Call) -> RestResult<Response> {
                 failures.push(format!("{url} refuses this cluster's secret. Restart that worker"));
             }
             Ok(response) => return Ok(response),
-            Err(error) if error.is_connect() || call.method == Method::GET => failures.push(describe(&error)),
+            Err(error) if error.is_connect() || call.method == Method::GET => {
+                failures.push(with_causes(error))
+            }
             Err(error) => {
                 return Err(unreachable(format_args!(
                     "{}. It may have executed the request",
-                    describe(&error)
+                    with_causes(error)
                 )));
             }
         }
@@ -116,7 +111,7 @@ pub(crate) async fn send(rest: &Rest, call: &Call) -> RestResult<Response> {
 pub(crate) async fn get<T: DeserializeOwned>(rest: &Rest, target: String) -> RestResult<Option<T>> {
     let response = send(rest, &Call::new(Method::GET, target, None)).await?;
     let status = response.status();
-    let body = response.bytes().await.map_err(|error| unreachable(describe(&error)))?;
+    let body = response.bytes().await.map_err(|error| unreachable(with_causes(error)))?;
     let failed =
         |reason: &str| unreachable(format_args!("a function worker answered {status}: {reason:.200}"));
     match status {

@@ -6,6 +6,7 @@ use super::pool::Pool;
 use geminga_broker_catalog::clusters::Endpoint;
 use geminga_broker_rules::replication::Stall;
 use geminga_broker_rules::replication::StallCause::{self, Partitions};
+use geminga_common::error::with_causes;
 use geminga_common::names::{TopicName, percent_encode};
 use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::command_partitioned_topic_metadata_response::LookupType;
@@ -119,6 +120,5 @@ async fn outcome(mut response: Response) -> Result<(), Stall> {
 }
 
 fn failed(error: reqwest::Error) -> Stall {
-    let chain = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-    StallCause::Unreachable.with(chain.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+    StallCause::Unreachable.with(with_causes(error))
 }
