@@ -179,7 +179,7 @@ impl Route {
         Self { is_forwarded: true, ..self }
     }
 
-    /// Marks a route that writes data as often as clients publish.
+    /// Marks a route that publishes, or writes other data as often.
     pub(crate) fn unaudited(self) -> Self {
         Self { is_audited: false, ..self }
     }

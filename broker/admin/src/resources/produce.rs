@@ -24,7 +24,11 @@ pub(crate) fn routes() -> Vec<Route> {
     let path = "/topics/{domain:persistent|non-persistent}/{tenant}/{namespace}/{topic}";
     let route = |path: &str, summary: &str| {
         let permission = Permission::Topic(TopicOperation::Produce);
-        Route::new(POST, path, permission, produce).body::<ProduceRequest>().not_idempotent().doc(summary)
+        Route::new(POST, path, permission, produce)
+            .body::<ProduceRequest>()
+            .not_idempotent()
+            .unaudited()
+            .doc(summary)
     };
     vec![
         route(path, "Publish messages"),

@@ -17,7 +17,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
 use axum::http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use geminga_broker_amqp::AmqpServer;
-use geminga_broker_auth::{Permission, Resource, TopicOperation};
+use geminga_broker_auth::{Permission, Resource};
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_gateway::{Core, Session};
 use geminga_broker_node::Node;
@@ -260,9 +260,7 @@ async fn audited(
     req: &Request,
     work: ResponseFuture<'_>,
 ) -> RestResult<HttpResponse> {
-    let is_publish = route.permission == Permission::Topic(TopicOperation::Produce)
-        || matches!(&req.segments[..], [api, _, _, _, last] if api == "api" && last == "publish");
-    let is_change = method != Method::GET && route.is_served() && route.is_audited && !is_publish;
+    let is_change = method != Method::GET && route.is_served() && route.is_audited;
     let mut change =
         is_change.then(|| rest.session.audit(format!("{method} /{}", req.segments.join("/")))).flatten();
     let result = super::spans::traced(route, method, req, work).await;

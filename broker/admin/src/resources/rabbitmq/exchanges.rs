@@ -21,7 +21,7 @@ pub(super) fn routes() -> Vec<Route> {
         route(GET, "exchanges/{vhost}/{name}", "Get an exchange", get),
         route(PUT, "exchanges/{vhost}/{name}", "Declare an exchange", declare),
         route(DELETE, "exchanges/{vhost}/{name}", "Delete an exchange", delete),
-        route(POST, "exchanges/{vhost}/{name}/publish", "Publish a message", publish),
+        route(POST, "exchanges/{vhost}/{name}/publish", "Publish a message", publish).unaudited(),
         route(
             GET,
             "exchanges/{vhost}/{source}/bindings/source",
