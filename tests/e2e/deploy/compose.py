@@ -48,12 +48,16 @@ def check_standalone():
     stop("secure")
 
 
-def check():
+def prepare():
     # Compose does not negotiate a version as old as that of Debian 12's engine.
     os.environ["DOCKER_API_VERSION"] = run("docker", "version", "--format={{.Server.APIVersion}}").strip()
     # An unprivileged engine cannot raise this limit.
     limits = {"ulimits": {"nofile": min(65536, resource.getrlimit(resource.RLIMIT_NOFILE)[1])}}
     Path("limits.json").write_text(json.dumps({"services": dict.fromkeys(NODES, limits)}))
+
+
+def check():
+    prepare()
     run(*COMPOSE, *UP)
     # The load forks, so it runs before this process has the threads of any client.
     with Load("localhost") as load:

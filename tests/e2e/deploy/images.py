@@ -14,6 +14,14 @@ MANIFEST = (ROOT / "Cargo.toml").read_text()
 COMPOSE = (ROOT / "deploy/compose/compose.yaml").read_text()
 # The compiler, the linker and the headers for the real build stage.
 SYSTEM = ["/usr/bin", "/usr/lib", "/usr/lib64", "/usr/libexec", "/usr/include", "/usr/share", "/etc/alternatives"]
+MERGED_USR = [(it, f"usr/{it}") for it in ("bin", "lib", "lib64")]
+WORKER = ROOT / "deploy/functions"
+# What the worker's scripts need from their base image.
+WORKER_PROGRAMS = "bash cat cut dash dirname env find realpath sha256sum sort".split()
+
+
+def system_volumes(*more):
+    return [(path, path) for path in [*SYSTEM, *more] if os.path.exists(path)]
 
 
 def setting(name):
@@ -89,9 +97,28 @@ class Images:
         self.pack_with_shell(busybox, {})
         certificates = Path("/etc/ssl/certs/ca-certificates.crt")
         self.pack(base, {**c_library(), certificates: certificates})
-        name = f"geminga:{version or setting('version')}"
-        flags = ["--quiet", "--pull-never", "--isolation=chroot", f"--file={DOCKERFILE}", f"--tag={name}"]
-        self.buildah("build", *flags, *(f"--volume={outside}:{inside}:ro" for outside, inside in volumes), ROOT)
+        return self.build(f"geminga:{version or setting('version')}", DOCKERFILE, ROOT, volumes)
+
+    def functions(self):
+        """Runs the worker's Dockerfile with this machine's Maven and JDK. Maven finds the jars in its local repository."""
+        builder, base = re.findall(r"^FROM (\S+)", (WORKER / "Dockerfile").read_text(), re.MULTILINE)
+        java_home = Path(shutil.which("javac")).resolve().parents[1]
+        offline = "<settings><offline>true</offline><localRepository>/repository</localRepository></settings>"
+        self.pack(builder, {"/root/.m2/settings.xml": offline, "/etc/passwd": "root:x:0:0::/root:/bin/sh\n"}, links=MERGED_USR)
+        programs = [*map(shutil.which, WORKER_PROGRAMS), *java_home.glob("lib/lib[nz]*.so"), java_home / "lib/server/libjvm.so"]
+        libraries = map(Path, re.findall(r"=> (/\S+)", run("ldd", *programs)))
+        files = {**c_library(), **{path: path for path in libraries if java_home not in path.parents}}
+        files |= {f"/usr/bin/{name}": Path(shutil.which(name)) for name in WORKER_PROGRAMS}
+        runtime = [path for part in ("bin", "conf", "lib") for path in (java_home / part).rglob("*") if path.is_file()]
+        files |= {f"/opt/java/{path.relative_to(java_home)}": path for path in runtime}
+        self.pack(base, files, "--env=PATH=/opt/java/bin:/usr/bin:/bin", links=[("bin", "usr/bin"), ("usr/bin/sh", "dash")])
+        settings = [str(path) for pattern in ("maven", "java-*") for path in Path("/etc").glob(pattern)]
+        volumes = [(Path.home() / ".m2/repository", "/repository"), *system_volumes(*settings)]
+        return self.build(f"geminga-functions:{setting('version')}", WORKER / "Dockerfile", WORKER, volumes)
+
+    def build(self, name, dockerfile, context, volumes):
+        flags = ["--quiet", "--pull-never", "--isolation=chroot", f"--file={dockerfile}", f"--tag={name}"]
+        self.buildah("build", *flags, *(f"--volume={outside}:{inside}:ro" for outside, inside in volumes), context)
         return self.archive(name)
 
     def copying_builder(self, name, binary):
@@ -107,7 +134,6 @@ class Images:
         vendor = self.work / "vendor"
         config = run("cargo", "vendor", "--locked", "--respect-source-config", vendor, cwd=ROOT).replace(str(vendor), "/vendor")
         settings = ["--env=PATH=/rust/bin:/usr/bin", "--env=CARGO_HOME=/usr/local/cargo"]
-        links = [(it, f"usr/{it}") for it in ("bin", "lib", "lib64")]
-        self.pack(name, {"/usr/local/cargo/config.toml": config}, *settings, links=links)
+        self.pack(name, {"/usr/local/cargo/config.toml": config}, *settings, links=MERGED_USR)
         toolchain = run("rustc", "--print=sysroot", cwd=ROOT).strip()
-        return [(vendor, "/vendor"), (toolchain, "/rust"), *((path, path) for path in SYSTEM if os.path.exists(path))]
+        return [(vendor, "/vendor"), (toolchain, "/rust"), *system_volumes()]

@@ -3,7 +3,7 @@
 import os
 import sys
 
-from . import compose, events, secure_releases, units, upgrades
+from . import compose, events, functions, secure_releases, units, upgrades
 
 SCENARIOS = {
     "short": events.on_one_node,
@@ -12,6 +12,8 @@ SCENARIOS = {
     "secure": secure_releases.check,
     "compose": compose.check,
     "standalone": compose.check_standalone,
+    "functions": functions.on_kubernetes,
+    "compose-functions": functions.on_docker,
     "units": units.check,
 }
 

@@ -11,7 +11,7 @@ from harness import processes, tools
 from upgrade.releases import RELEASES
 
 from .commands import ROOT, run
-from .images import Images
+from .images import WORKER, Images
 
 pytestmark = [pytest.mark.full, pytest.mark.slow(8)]
 KUBERNETES = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet", "kubectl", "coredns"]
@@ -67,9 +67,13 @@ def provide(platform, archives, programs):
     "scenario", ["short", *(pytest.param(name, marks=pytest.mark.long) for name in ("events", "upgrade", "secure"))]
 )
 def test_kubernetes(binary, images, archives, platform, scenario):
-    tools.require(*KUBERNETES, "helm")
     earlier = [images.geminga(RELEASES[-1].binary(), f"{RELEASES[-1].version}.0")] if scenario == "upgrade" else []
-    provide(platform, [*archives, *earlier, images.pause()], [*map(shutil.which, KUBERNETES), tools.install_etcd("3.6")])
+    start_kubernetes(platform, binary, [*archives, *earlier, images.pause()], scenario)
+
+
+def start_kubernetes(platform, binary, archives, scenario):
+    tools.require(*KUBERNETES, "helm")
+    provide(platform, archives, [*map(shutil.which, KUBERNETES), tools.install_etcd("3.6")])
     plugins = tools.unpack_debian("containernetworking-plugins") / "usr/lib/cni"
     run("install", "-Dt", platform / "cni", *(plugins / name for name in ("ptp", "host-local", "loopback")))
     (platform / "bin/geminga").symlink_to(binary)
@@ -85,6 +89,34 @@ def start_docker(platform, archives, scenario):
 
 def test_docker(images, archives, platform):
     start_docker(platform, [*archives, images.seaweedfs()], "compose")
+
+
+@pytest.fixture(scope="module")
+def worker_archive(images):
+    tools.require("javac", "mvn")
+    run(WORKER / "install", timeout=None)
+    return images.functions()
+
+
+@pytest.fixture
+def function_platform(platform, monkeypatch):
+    """Has the guide's function as `count.jar`. The scenario's `pulsar-admin` uses the jars that are installed here."""
+    jars = Path(run(WORKER / "install").strip().split(":")[1]).parent
+    run(WORKER / "install", "admin", timeout=None)
+    monkeypatch.setenv("GEMINGA_FUNCTIONS_HOME", str(jars.parent))
+    tools.compile_java(jars, platform / "classes", tools.GUIDES / "functions/WordCount.java")
+    run("jar", "cf", platform / "count.jar", "-C", platform / "classes", ".")
+    return platform
+
+
+@pytest.mark.long
+def test_functions_with_compose(images, archives, worker_archive, function_platform):
+    start_docker(function_platform, [*archives, worker_archive, images.seaweedfs()], "compose-functions")
+
+
+@pytest.mark.long
+def test_functions_with_helm(binary, images, archives, worker_archive, function_platform):
+    start_kubernetes(function_platform, binary, [*archives, worker_archive, images.pause()], "functions")
 
 
 @pytest.mark.long
