@@ -114,8 +114,7 @@ impl PartitionCount {
 
     /// Waits for another count. A deletion is no change. Cancel-safe.
     ///
-    /// New partitions count once they have the topic's subscriptions. Otherwise a consumer could create its own
-    /// at the latest message, and miss the earlier ones.
+    /// New partitions count once they have the topic's subscriptions, with their properties.
     pub async fn changed(&mut self) {
         loop {
             let record = self.watch.all.namespaces.partitioned(&self.topic);
@@ -178,7 +177,7 @@ mod tests {
         let namespaces = open(&store(), &tasks).await;
         let watches = PartitionWatches::new(namespaces.clone());
         let name = topic("t");
-        let growing = Properties::from([(GROWING_PROPERTY.to_owned(), "true".to_owned())]);
+        let growing = Properties::from([(GROWING_PROPERTY.to_owned(), "1".to_owned())]);
         namespaces.create_partitioned(&name, 1, growing).await.unwrap();
         let mut count = watches.count(&name);
 

@@ -30,7 +30,8 @@ pub const MQTT_ROUTING_PROPERTY: &str = "mqtt.routing";
 /// The namespace property with which an administrator sets how many partitions MQTT writes to.
 pub const MQTT_ACTIVE_PROPERTY: &str = "mqtt.active-partitions";
 
-/// A partitioned topic has this property while its subscriptions are copied to new partitions.
+/// A partitioned topic has this property until its subscriptions are copied to new partitions. Its value is the
+/// number of partitions that have them.
 pub const GROWING_PROPERTY: &str = "geminga.growing";
 
 /// The topic in which a namespace's RocketMQ transactions wait for their commit. Only administrators may use it.

@@ -67,27 +67,36 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     rest.namespaces.live_policies(topic.namespace())?;
     let current = partitions_of(rest, topic).ok_or_else(no_topic)?;
     let wanted = u32::try_from(wanted).unwrap_or(0);
-    // Clients that watch the count wait while the property is set.
-    if wanted > current {
-        let mark =
-            |properties: &mut Properties| drop(properties.insert(GROWING_PROPERTY.into(), "true".into()));
+    let interrupted =
+        rest.namespaces.partitioned(topic).is_some_and(|it| it.properties.contains_key(GROWING_PROPERTY));
+    let is_marked_here = wanted > current && !interrupted;
+    if is_marked_here {
+        let mark = |properties: &mut Properties| {
+            properties.entry(GROWING_PROPERTY.into()).or_insert_with(|| current.to_string());
+        };
         rest.namespaces.change_partitioned_properties(topic, mark).await?;
     }
-    let grown = add_partitions(rest, topic, current, wanted).await;
-    if wanted > current || grown.is_ok() {
+    let grown = add_partitions(rest, topic, current, wanted, is_marked_here).await;
+    if grown.is_ok() || (is_marked_here && partitions_of(rest, topic) == Some(current)) {
         let clear = |properties: &mut Properties| drop(properties.remove(GROWING_PROPERTY));
         rest.namespaces.change_partitioned_properties(topic, clear).await?;
     }
     grown
 }
 
-async fn add_partitions(rest: &Rest, topic: &TopicName, current: u32, wanted: u32) -> RestResult {
+async fn add_partitions(
+    rest: &Rest,
+    topic: &TopicName,
+    current: u32,
+    wanted: u32,
+    are_current_complete: bool,
+) -> RestResult {
     rest.namespaces.grow_partitioned(topic, wanted).await?;
     if topic.is_persistent() {
         // List the subscriptions only after the new count is stored, so that none is missed: a later
         // subscriber sees the new partitions and subscribes to them itself.
         let subscriptions = &subscriptions(rest, topic, current).await?;
-        let lacking = if wanted > current { current..wanted } else { 0..wanted };
+        let lacking = if are_current_complete { current..wanted } else { 0..wanted };
         each(partitions(topic, lacking), |partition| async move {
             for (name, (start, is_replicated)) in subscriptions {
                 match FanOut::new(rest).create_subscription(&partition, name, start).await {

@@ -15,6 +15,7 @@ use crate::error::NamespaceError;
 use crate::listing::DomainMode;
 use crate::partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 use crate::record_cache::WriteResult;
+use crate::reserved::GROWING_PROPERTY;
 use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT, holds_failed_messages};
 use crate::topic_policies::TopicRecord;
 use futures::future::BoxFuture;
@@ -50,6 +51,13 @@ impl Namespaces {
     #[must_use]
     pub fn partition_count(&self, topic: &TopicName) -> Option<u32> {
         self.partitioned(&topic.base()).map(|record| record.partitions)
+    }
+
+    /// Whether this is a new partition, to which the subscriptions of its topic may not have been copied yet.
+    #[must_use]
+    pub fn awaits_subscriptions(&self, partition: &TopicName) -> bool {
+        let complete = || self.partitioned(&partition.base())?.properties.get(GROWING_PROPERTY)?.parse().ok();
+        partition.partition_index().is_some_and(|index| complete().is_some_and(|count: u32| index >= count))
     }
 
     /// Checks that a topic may be loaded.

@@ -44,7 +44,7 @@ use geminga_broker_cluster::TlsUrls;
 use geminga_broker_cluster::ownership::{BundleOwner, Member};
 use geminga_broker_rules::{Client, TopicError};
 use geminga_broker_schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
-use geminga_broker_topic::{Attach, ConsumerSpec, InTransaction, ProducerSpec, TopicHandle};
+use geminga_broker_topic::{Attach, ConsumerSpec, InTransaction, InitialPosition, ProducerSpec, TopicHandle};
 use geminga_common::error::Code;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
@@ -470,6 +470,10 @@ impl Session {
             } else {
                 topics.open(name, false).await?
             };
+            // Producers may already use this partition, and the subscription may exist on the older ones.
+            if spec.durable && self.core.catalog().awaits_subscriptions(name) {
+                spec.initial = InitialPosition::Earliest;
+            }
             if let Some(schema) = &options.schema {
                 schemas::for_consumer(&self.core, &topic, schema).await?;
             }
