@@ -42,9 +42,13 @@ impl GroupShard {
         Some(())
     }
 
-    async fn leave(&self, name: &Name) -> Option<()> {
+    async fn leave(&self, name: &Name, stream: u64) -> Option<()> {
         let (written, streams) = {
             let mut members = self.members.lock();
+            if let Some(replaced) = members.remove_replaced(name, stream) {
+                replaced.send(Notice::Left);
+                return Some(());
+            }
             let (change, streams) = members.remove(name);
             (self.shard.write(vec![change]), streams)
         };
@@ -103,7 +107,7 @@ impl Groups {
             command = stream.receive() => command,
         };
         if command.is_some() {
-            return coordinator.leave(&name).await;
+            return coordinator.leave(&name, id).await;
         }
         drop(stream);
         coordinator.members.lock().disconnect(&name, id);

@@ -104,6 +104,13 @@ impl Members {
         }
     }
 
+    /// Removes and returns a stream if its member has a newer one, as during a rolling restart of an application.
+    pub(super) fn remove_replaced(&mut self, name: &Name, stream: u64) -> Option<Sender<Notice>> {
+        let streams = &mut self.get_mut(name)?.streams;
+        streams.keys().next_back().filter(|newest| **newest > stream)?;
+        streams.remove(&stream)
+    }
+
     /// Whether a member has had no stream since this one ended.
     pub(super) fn is_absent_since(&mut self, name: &Name, stream: u64) -> bool {
         self.get_mut(name).is_some_and(|member| member.streams.is_empty() && member.last_stream == stream)

@@ -25,6 +25,10 @@ use tokio::time::Instant;
 const EPOCH: u64 = 0;
 /// How long a request waits for the metadata store or a coordinator. Clients wait for 30 s.
 const WAIT_MAX: Duration = Duration::from_secs(20);
+/// Clients close a connection on which a frame is larger.
+const LAYOUT_BYTES_MAX: usize = 5 << 20;
+/// The size of a segment in a layout, without the name of its topic.
+const SEGMENT_BYTES_MAX: usize = 50;
 
 /// Parses the name of a persistent or scalable topic.
 fn parse_whole_topic(text: &str) -> Result<TopicName, TopicError> {
@@ -58,5 +62,11 @@ async fn watch_partitions(
     may_create: bool,
 ) -> Result<PartitionCount, TopicError> {
     let topics = ScalableTopics(&cx.session);
-    with_retries(|| topics.watch_partitions(topic, may_create)).await
+    let partitions = with_retries(|| topics.watch_partitions(topic, may_create)).await?;
+    let fitting = LAYOUT_BYTES_MAX / (topic.to_string().len() + SEGMENT_BYTES_MAX);
+    if partitions.get() as usize > fitting {
+        let text = format!("with a name of this length, the v5 API can use at most {fitting} partitions");
+        return Err(TopicError::NotAllowed(text));
+    }
+    Ok(partitions)
 }

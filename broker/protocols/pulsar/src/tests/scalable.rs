@@ -3,6 +3,7 @@
 use super::access::{error_of, open};
 use super::*;
 use crate::scalable::lists::FILTER_BYTES_MAX;
+use geminga_broker_catalog::reserved::GROWING_PROPERTY;
 use geminga_broker_catalog::scalable;
 use geminga_broker_node::testing::topic;
 use geminga_proto::pulsar::base_command::Type;
@@ -109,6 +110,51 @@ async fn a_member_that_leaves_ends_the_other_connections_with_its_name() {
     }
     assert!(new.request(&leave()).await.success.is_some());
     assert_eq!(old.next().await, None);
+}
+
+#[tokio::test]
+async fn a_member_that_leaves_does_not_end_its_successor() {
+    let server = start_default().await;
+    let address = listen(&server);
+    let mut old = connect(address).await;
+    let mut new = connect(address).await;
+    for client in [&mut old, &mut new] {
+        assert_eq!(assigned(client.request(&join("a")).await), [0]);
+    }
+    assert!(old.request(&leave()).await.success.is_some());
+    assert!(assigned(connect(address).await.request(&join("b")).await).is_empty());
+}
+
+#[tokio::test]
+async fn a_consumer_that_arrives_during_a_growth_reads_the_new_partition_from_its_start() {
+    let server = start_default().await;
+    let growing = [(GROWING_PROPERTY.to_owned(), "1".to_owned())].into();
+    server.admin.namespaces().create_partitioned(&topic("t"), 2, growing).await.unwrap();
+    let mut client = connect(listen(&server)).await;
+    for (partition, backlog) in [(0, 0), (1, 1)] {
+        let name = topic(&format!("t-partition-{partition}"));
+        server.publish(&name, vec![Bytes::from_static(b"early")]).await;
+        let subscribe = command(Type::Subscribe, |c| {
+            let subscribe = c.subscribe.get_or_insert_default();
+            subscribe.topic = name.to_string();
+            subscribe.subscription = "s".to_owned();
+            subscribe.consumer_id = partition;
+        });
+        assert!(client.request(&subscribe).await.success.is_some());
+        let stats = command(Type::ConsumerStats, |c| {
+            c.consumer_stats.get_or_insert_default().consumer_id = partition
+        });
+        assert_eq!(client.request(&stats).await.consumer_stats_response.unwrap().msg_backlog(), backlog);
+    }
+}
+
+#[tokio::test]
+async fn a_layout_that_does_not_fit_in_a_frame_is_refused() {
+    let server = start_default().await;
+    let local = "t".repeat(200);
+    server.admin.namespaces().create_partitioned(&topic(&local), 20_000, Default::default()).await.unwrap();
+    let answer = connect(listen(&server)).await.request(&lookup(&local, false)).await;
+    assert_eq!(error_of(&answer), Some(ServerError::NotAllowedError));
 }
 
 #[tokio::test]
