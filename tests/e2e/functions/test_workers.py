@@ -1,8 +1,11 @@
 """Unmodified `pulsar-admin` on two brokers and two workers, with TLS and tokens."""
 
+import functools
+import http.server
 import json
 import random
 import re
+import threading
 import urllib.error
 import urllib.request
 
@@ -66,6 +69,13 @@ def eventually(condition, what):
     return wait_until(condition, what, 2 * TIMEOUT_S, ignoring=(urllib.error.URLError, KeyError))
 
 
+def fetch(site, role, path):
+    headers = {"Authorization": f"Bearer {token(role)}"}
+    request = urllib.request.Request(site.url("https", "https", BROKERS[0]) + path, headers=headers)
+    with urllib.request.urlopen(request, context=site.tls) as response:
+        return response.read().decode()
+
+
 def status(site, role, method, path, body=None, kind="application/json"):
     headers = {"Authorization": f"Bearer {token(role)}", "Content-Type": kind}
     url = path if "://" in path else site.url("https", "https", BROKERS[1]) + path
@@ -118,10 +128,8 @@ def test_an_update_runs_the_new_file_and_a_deletion_leaves_nothing(site, admin, 
     eventually(lambda: listed(site, namespace)["count"]["running"] == 0, "it has stopped")
     producer.send("waiting")
     eventually(lambda: listed(site, namespace)["count"]["backlog"] == 1, "the list has the backlog")
-    console = f"{site.url('https', 'https', BROKERS[0])}/console/functions?namespace={namespace}"
-    request = urllib.request.Request(console, headers={"Authorization": f"Bearer {token('shop-admin')}"})
-    with urllib.request.urlopen(request, context=site.tls) as page:
-        assert re.search(r'>count<.*>0 of 1<.*<td class="n">1</td>', page.read().decode(), re.DOTALL)
+    page = fetch(site, "shop-admin", f"/console/functions?namespace={namespace}")
+    assert re.search(r'>count<.*>0 of 1<.*<td class="n">1</td>', page, re.DOTALL)
     admin(f"functions delete {count}")
     assert not admin(f"packages list-versions {package}").split()
     assert site.rest()("GET", "tenants/shop/users") == [] and site.rest()("GET", f"namespaces/{namespace}/permissions") == {}
@@ -130,6 +138,67 @@ def test_an_update_runs_the_new_file_and_a_deletion_leaves_nothing(site, admin, 
     create_count(admin, namespace, site.jar("e"), "--subs-name new")
     eventually(lambda: listed(site, namespace)["count"]["backlog"] == 0, "it runs again")
     admin(f"functions delete {count}")
+
+
+def test_a_refused_upload_is_kept_only_if_the_function_exists(site, admin):
+    """A worker that repeats a creation is refused, although the first attempt has deployed that upload."""
+    namespace = new_namespace(site)
+    create = f"functions create {flags(namespace, 'count')} --jar {site.jar('a')} --inputs {namespace}/in --classname"
+    for class_name, is_accepted, uploads in [("Missing", False, 0), ("Count", True, 1), ("Count", False, 2)]:
+        assert admin.attempt(f"{create} {class_name}")[0] == is_accepted
+        assert len(admin(f"packages list-versions function://{namespace}/count").split()) == uploads
+    admin(f"functions delete {flags(namespace, 'count')}")
+
+
+def test_a_failed_start_is_repeated_unless_the_function_was_stopped(site, admin):
+    namespace, jar = new_namespace(site), site.jar("served")
+
+    def instances(name):
+        return [it["status"] for it in json.loads(admin(f"functions status {flags(namespace, name)}"))["instances"]]
+
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=site.root)
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as files:
+        threading.Thread(target=files.serve_forever, daemon=True).start()
+        settings = f"--jar http://127.0.0.1:{files.server_port}/{jar.name} --classname Count --inputs {namespace}/in"
+        for name in ("stopped", "started"):
+            admin(f"functions create {flags(namespace, name)} {settings} --parallelism 2")
+            eventually(lambda name=name: listed(site, namespace)[name]["running"] == 2, "it runs")
+        jar.unlink()
+        for name in ("stopped", "started"):
+            admin.attempt(f"functions restart {flags(namespace, name)} --instance-id 0")
+            eventually(lambda name=name: not all(it["running"] for it in instances(name)), "the download fails")
+        admin(f"functions stop {flags(namespace, 'stopped')}")
+        eventually(lambda: listed(site, namespace)["stopped"]["running"] == 0, "it has stopped")
+        site.jar("served")
+        eventually(lambda: listed(site, namespace)["started"]["running"] == 2, "the start is repeated")
+        assert listed(site, namespace)["stopped"]["running"] == 0
+        files.shutdown()
+    for name in ("stopped", "started"):
+        admin(f"functions delete {flags(namespace, name)}")
+
+
+def test_a_deletion_removes_late_state_and_outlasts_the_namespace(site, admin):
+    namespace = new_namespace(site)
+    numbers = flags(namespace, "numbers")
+
+    def has_state():
+        return fetch(site, "admin", f"/admin/v3/functionState/{namespace}/numbers/value?key=next") != "null"
+
+    create = f"sources create {numbers} --archive {site.jar('a')} --classname Numbers --destination-topic-name {namespace}/in"
+    admin(create)
+    eventually(has_state, "the source writes its state")
+    admin(f"sources delete {numbers}")
+    eventually(lambda: not json.loads(admin(f"topics stats {namespace}/in"))["publishers"], "the source has stopped")
+    eventually(lambda: not has_state(), "its last state is removed")
+
+    admin(create)
+    eventually(has_state, "the source runs again")
+    admin(f"sources stop {numbers}")
+    for topic in admin(f"topics list --include-system-topic {namespace}").split():
+        admin(f"topics delete --force {topic}")
+    site.rest()("DELETE", f"namespaces/{namespace}")
+    admin(f"sources delete {numbers}")
+    eventually(lambda: site.rest()("GET", "tenants/shop/users") == [], "its user is removed")
 
 
 def test_a_function_reaches_another_namespace_only_with_a_grant(site, admin, client):

@@ -51,6 +51,9 @@ fn client(rest: &Rest) -> Arc<dyn Client> {
 fn failure(error: GatewayError) -> RestError {
     let reason = format!("cannot access the contents of the package: {error}");
     match error {
+        GatewayError::TopicNotFound(_) => {
+            ApiError::Conflict("the contents of the package were deleted. Upload it again".to_owned())
+        }
         GatewayError::Quota(_) => ApiError::TenantLimit(reason),
         GatewayError::Unavailable(_) => ApiError::Unavailable(reason),
         _ => ApiError::Internal(reason),
@@ -76,6 +79,7 @@ impl Writer {
     }
 
     pub(super) async fn create(rest: &Rest, namespace: &NamespaceName, id: &str) -> RestResult<Self> {
+        super::table::check_level(rest).await?;
         let topic = topic(namespace, id)?;
         FanOut::new(rest).create_topic(&topic).await?;
         Ok(Self {

@@ -16,6 +16,11 @@ pub(crate) fn shard(namespace: &NamespaceName, key: &str) -> ShardId {
     ShardId::of(namespace, Table::Functions, key)
 }
 
+/// Fails while the cluster can be rolled back to a release without functions.
+pub(super) async fn check_level(rest: &Rest) -> RestResult<()> {
+    require_level(rest, Level::FUNCTIONS, "functions and packages").await
+}
+
 /// Runs an operation. It is repeated while the shard moves, unless it adds to a counter.
 pub(crate) async fn call(
     rest: &Rest,
@@ -23,7 +28,7 @@ pub(crate) async fn call(
     key: &str,
     operation: Operation,
 ) -> RestResult<Vec<(String, Row)>> {
-    require_level(rest, Level::FUNCTIONS, "functions and packages").await?;
+    check_level(rest).await?;
     rest.namespaces.live_policies(&shard.namespace)?;
     let is_repeatable = !matches!(operation, Operation::Add(_));
     let request = FunctionRequest { key: key.to_owned(), operation };

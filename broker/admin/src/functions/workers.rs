@@ -9,6 +9,8 @@ use crate::response::{RestError, RestResult, Retry};
 use crate::state::Rest;
 use axum::http::{Method, StatusCode, header};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use geminga_common::error::{Code, with_causes};
 use geminga_common::names::NamespaceName;
 use geminga_common::watched_files::File;
@@ -23,6 +25,8 @@ const SECRET_HEADER: &str = "x-geminga-worker-secret";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A worker downloads and examines a package before it answers.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
+/// After this time without an answer, a read also goes to the next worker.
+const READ_PATIENCE: Duration = Duration::from_secs(2);
 
 fn urls(rest: &Rest) -> &[String] {
     &rest.forwarder.core.config().function_workers
@@ -79,16 +83,27 @@ pub(crate) async fn share_secret(rest: &Rest) -> RestResult<String> {
 pub(crate) async fn send(rest: &Rest, call: &Call) -> RestResult<Response> {
     check_configured(rest)?;
     let secret = secret(rest, Operation::Get).await?;
-    let mut failures = Vec::new();
-    for url in urls(rest) {
-        let mut request = client(rest)?
+    let client = client(rest)?;
+    let mut unasked = urls(rest).iter().map(|url| {
+        let mut request = client
             .request(call.method.clone(), format!("{}{}", url.trim_end_matches('/'), call.target))
             .header(SECRET_HEADER, &secret)
             .body(call.body.clone());
         if !call.content_type.is_empty() {
             request = request.header(header::CONTENT_TYPE, &call.content_type);
         }
-        match request.send().await {
+        request.send().map(move |answer| (url, answer))
+    });
+    let mut asked = FuturesUnordered::new();
+    let mut failures = Vec::new();
+    loop {
+        asked.extend(unasked.next());
+        let answer = tokio::select! {
+            answer = asked.next() => answer,
+            () = tokio::time::sleep(READ_PATIENCE), if call.method == Method::GET => continue,
+        };
+        let Some((url, answer)) = answer else { break };
+        match answer {
             Ok(response) if response.status() == StatusCode::UNAUTHORIZED => {
                 failures.push(format!("{url} refuses this cluster's secret. Restart that worker"));
             }

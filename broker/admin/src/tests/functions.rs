@@ -1,20 +1,32 @@
-//! Packages and function state, which need no running worker.
+//! Packages, function state and the list of functions, without Pulsar's worker.
 
 use super::fixture::{Server, server, server_on};
+use axum::http::StatusCode;
+use axum::routing::get;
 use geminga_broker_catalog::{DomainMode, reserved};
 use geminga_broker_node::Node;
 use geminga_broker_node::testing::TestCluster;
 use geminga_broker_rules::Config;
 use geminga_broker_topic::loading::{Deps, Plugins};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{Op, Txn};
 use geminga_common::names::{NamespaceName, TopicName};
+use std::time::Duration;
 
 const PACKAGE: &str = "/admin/v3/packages/function/public/default/f/1";
 const FORM: &str = "multipart/form-data; boundary=X";
 
-/// No test calls the worker.
+/// For the tests that do not call the worker.
 pub(super) async fn with_worker() -> Server {
-    let config = Config { function_workers: vec!["http://worker.invalid".to_owned()], ..Config::default() };
+    with_workers(vec!["http://worker.invalid".to_owned()], Level::SUPPORTED).await
+}
+
+async fn with_workers(function_workers: Vec<String>, level: Level) -> Server {
+    let config = Config { function_workers, ..Config::default() };
     let deps = Deps { bookies: vec!["b1".into()], ..TestCluster::new(1).deps().await };
+    let ops = vec![Op::put(Keys::new(&config.cluster).cluster_level(), level.encode())];
+    deps.metadata.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
     server_on(Node::start(config, deps, Plugins::default()).await.unwrap()).await
 }
 
@@ -37,6 +49,51 @@ async fn without_workers_the_routes_answer_as_in_pulsar() {
     assert_eq!(server.ask("GET", "/admin/v3/functions/public/default", "", "").await.0, 409);
     assert_eq!(server.ask("GET", "/admin/v2/worker-stats/metrics", "", "").await.0, 409);
     assert_eq!(server.ask("GET", PACKAGE, "", "").await.0, 503);
+}
+
+#[tokio::test]
+async fn nothing_is_stored_while_a_rollback_is_possible() {
+    let server = with_workers(vec!["http://worker.invalid".to_owned()], Level::MINIMUM).await;
+    let state = "/admin/v3/functionState/public/default/f/value?key=a";
+    for (path, kind, body) in [(PACKAGE, FORM, &*form(&[("file", "a")])), (state, "application/json", "1")] {
+        let (status, _, reason) = server.ask("POST", path, kind, body).await;
+        assert!(status == 412 && reason.contains("level 8"), "{status} {reason}");
+    }
+    server
+        .table(&[("GET", "/namespaces/public/default/topics?includeSystemTopic=true", "", 200, "=[]")])
+        .await;
+}
+
+/// A real worker fails like this only for a moment, after another worker has died. The first worker never answers.
+#[tokio::test]
+async fn the_list_fails_if_a_worker_does_not_know_a_status() {
+    let worker = axum::Router::new()
+        .route("/admin/v3/functions/public/default", get(async || r#"["f"]"#))
+        .route("/admin/v3/functions/public/default/f", get(async || r#"{"parallelism":1}"#))
+        .route(
+            "/admin/v3/functions/public/default/f/status",
+            get(async || StatusCode::INTERNAL_SERVER_ERROR),
+        );
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let frozen = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let urls = [&frozen, &listener].map(|it| format!("http://{}", it.local_addr().unwrap()));
+    let server = with_workers(urls.into(), Level::SUPPORTED).await;
+    let requests = async {
+        server
+            .table(&[
+                ("PUT", "/tenants/geminga-functions", r#"{"allowedClusters":["standalone"]}"#, 204, "="),
+                ("PUT", "/namespaces/geminga-functions/workers", "", 204, "="),
+            ])
+            .await;
+        assert_eq!(server.ask("POST", "/admin/v2/worker/secret", "", "").await.0, 200);
+        server.ask("GET", "/admin/v2/namespaces/public/default/functions", "", "").await
+    };
+    let (status, _, reason) = tokio::select! {
+        answer = requests => answer,
+        () = tokio::time::sleep(Duration::from_secs(100)) => panic!("the request waits for the first worker"),
+        ended = axum::serve(listener, worker).into_future() => panic!("the worker stopped: {ended:?}"),
+    };
+    assert!(status == 503 && reason.contains("answered 500"), "{status} {reason}");
 }
 
 #[tokio::test]

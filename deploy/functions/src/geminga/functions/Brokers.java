@@ -32,12 +32,16 @@ final class Brokers {
     private static final ObjectMapper JSON = new ObjectMapper();
     private static final Duration TIMEOUT = Duration.ofSeconds(30);
     private static final Duration RETRY_WINDOW = Duration.ofSeconds(60);
+    private static final Duration TOKEN_REFRESH = Duration.ofSeconds(1);
     private static final Executor AFTER_PAUSE = CompletableFuture.delayedExecutor(200, TimeUnit.MILLISECONDS);
 
     private final List<String> urls;
     private final Path tokenFile;
     private final HttpClient client;
     private volatile int current;
+    private volatile Login login;
+
+    private record Login(String authorization, long readAtNanos) {}
 
     /** A refusal, or with the status 0 a broker that did not answer. */
     static final class Failure extends RuntimeException {
@@ -140,12 +144,20 @@ final class Brokers {
     CompletableFuture<JsonNode> send(String method, String path, Object body) {
         try {
             byte[] bytes = body instanceof byte[] raw ? raw : body == null ? new byte[0] : JSON.writeValueAsBytes(body);
-            // The file is read each time, because a token may be renewed.
-            String authorization = tokenFile == null ? null : "Bearer " + Files.readString(tokenFile).strip();
-            return attempt(method, path, bytes, authorization, deadline()).thenApply(Brokers::parse);
+            return attempt(method, path, bytes, tokenFile == null ? null : authorization(), deadline()).thenApply(Brokers::parse);
         } catch (IOException error) {
             return CompletableFuture.failedFuture(new Failure(0, error.toString()));
         }
+    }
+
+    /** The file is read again from time to time, because a token may be renewed. */
+    private String authorization() throws IOException {
+        Login known = login;
+        if (known == null || System.nanoTime() - known.readAtNanos() > TOKEN_REFRESH.toNanos()) {
+            known = new Login("Bearer " + Files.readString(tokenFile).strip(), System.nanoTime());
+            login = known;
+        }
+        return known.authorization();
     }
 
     private static Instant deadline() {
