@@ -1,8 +1,8 @@
 """Compares Geminga's AMQP port with a RabbitMQ quorum queue on this machine, and prints Markdown tables.
 
-Both are single nodes that sync before every confirm. The client is amqp091-go: persistent messages, 1 000 unconfirmed, and
-a consumer with a prefetch of 1 000 that acknowledges each message. The servers alternate, after a warm-up. Then two Geminga
-servers alternate: one publishes to a queue that holds 5 million messages, and the other to a new queue.
+Both are single nodes that sync before every confirm. The client is amqp091-go or go-amqp: persistent messages, 1 000
+unconfirmed, and a consumer with a prefetch of 1 000 that acknowledges each message. The servers alternate, after a warm-up.
+Then two Geminga servers alternate: one publishes to a queue that holds 5 million messages, and the other to a new queue.
 A missed target does not fail the command. Needs Linux, Go, micromamba, and 10 GB free in TMPDIR.
 """
 
@@ -21,6 +21,8 @@ WORKLOADS: dict[str, Flags] = {
     "1 KiB": {},
     "1 KiB, with a consumer": {"subscriptions": 1},
     "100 B, with a consumer": {"size": 100, "subscriptions": 1},
+    "AMQP 1.0, 1 KiB": {"amqp1": True},
+    "AMQP 1.0, 1 KiB, with a consumer": {"amqp1": True, "subscriptions": 1},
 }
 
 

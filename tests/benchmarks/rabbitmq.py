@@ -43,11 +43,11 @@ def kill_group(process: subprocess.Popen[bytes]) -> None:
 
 
 @contextmanager
-def standalone(directory: Path, with_plugins: bool = False, mqtt_port: int = 0) -> Iterator[Service]:
+def standalone(directory: Path, with_plugins: bool = False, mqtt_port: int = 0, port: int = 0, http_port: int = 0) -> Iterator[Service]:
     """The plugins are the management API, the consistent hash exchange and MQTT."""
-    port, home, log = free_port(), directory / "rabbitmq", directory / "rabbitmq.log"
+    port, home, log = port or free_port(), directory / "rabbitmq", directory / "rabbitmq.log"
     home.mkdir()
-    settings, http_port = f"listeners.tcp.1 = 127.0.0.1:{port}\n", free_port()
+    settings, http_port = f"listeners.tcp.1 = 127.0.0.1:{port}\n", http_port or free_port()
     if with_plugins:
         settings += f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {http_port}\n{SHORT_INTERVALS}"
         settings += f"mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt_port or free_port()}\n"

@@ -2,7 +2,7 @@
 //! arrival, and each takes as much as it can.
 
 use crate::attempts::Attempts;
-use crate::types::{ConsumerId, Demand, NEVER, Policy, Sink};
+use crate::types::{ConsumerId, Demand, NEVER, Policy, Sink, Stats};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,6 +32,8 @@ pub struct Consumers<S> {
     active: Option<ConsumerId>,
     /// The consumer that was active, while another waits to take over.
     outranked: Option<ConsumerId>,
+    /// The consumers whose credit ends as soon as no message is left for them.
+    draining: Vec<ConsumerId>,
     /// A logical time.
     now: u64,
     pub(crate) polls: VecDeque<Poll<S>>,
@@ -48,6 +50,7 @@ impl<S> Consumers<S> {
             activates_by_priority: policy.single_active && policy.activates_by_priority,
             active: None,
             outranked: None,
+            draining: Vec::new(),
             now: 0,
             polls: VecDeque::new(),
             polls_until_ms: NEVER,
@@ -127,6 +130,37 @@ impl<S> Consumers<S> {
             demand.messages = demand.messages.saturating_add(messages);
             demand.bytes += bytes;
         });
+    }
+
+    /// Takes back a consumer's credit for messages: at once, or when no message is left for it. Its sink learns of that.
+    pub fn drain(&mut self, id: ConsumerId, at_once: bool) {
+        if at_once {
+            self.update(id, |consumer| consumer.demand.messages = 0);
+        }
+        self.draining.push(id);
+    }
+
+    /// Ends the drains that have no credit left. If `is_settled`, it also ends those that wait for nothing else.
+    pub(crate) fn end_drains(&mut self, stats: &Stats, is_settled: bool)
+    where
+        S: Sink,
+    {
+        for id in std::mem::take(&mut self.draining) {
+            let Some(Consumer { demand, .. }) = self.all.get(&id) else { continue };
+            let waits_for_bytes = demand.bytes <= 0 && stats.ready > 0;
+            if demand.messages > 0 && (!is_settled || waits_for_bytes) {
+                self.draining.push(id);
+                continue;
+            }
+            self.update(id, |consumer| {
+                consumer.demand.messages = 0;
+                consumer.sink.end(stats, None);
+            });
+        }
+    }
+
+    pub(crate) fn has_drains(&self) -> bool {
+        !self.draining.is_empty()
     }
 
     /// Adds a poll, which ends with its first messages or at `until_ms`. It takes one even without credit.

@@ -621,12 +621,15 @@ impl<S: Sink> Queue<S> {
         need
     }
 
-    /// Ends the poll that has messages. With a time, it also ends those whose wait is over. Pass none while messages
-    /// may be on their way, so that a poll without a wait does not miss them.
+    /// Ends the poll that has messages. With a time, it also ends those whose wait is over, and the drains. Pass none
+    /// while messages may be on their way, so that a poll without a wait does not miss them.
     pub fn end_polls(&mut self, now_ms: Option<u64>, read_error: Option<&str>) {
         self.end_full_poll(None);
         for mut poll in now_ms.map(|now_ms| self.consumers.take_due(now_ms)).unwrap_or_default() {
             poll.sink.end(&self.stats(), read_error);
+        }
+        if self.consumers.has_drains() {
+            self.consumers.end_drains(&self.stats(), now_ms.is_some());
         }
     }
 }

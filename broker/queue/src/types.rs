@@ -121,7 +121,7 @@ pub trait Sink {
     /// Queues a message for the client.
     fn deliver(&mut self, receipt: Receipt, content: Self::Content);
 
-    /// Ends a poll. `read_error` is set if a failed read has left it without messages.
+    /// Ends a poll or a drain. `read_error` is set if a failed read has left it without messages.
     fn end(&mut self, _stats: &Stats, _read_error: Option<&str>) {}
 }
 

@@ -16,6 +16,7 @@ require (
 
 require (
 	github.com/AthenZ/athenz v1.12.13 // indirect
+	github.com/Azure/go-amqp v1.5.1
 	github.com/DataDog/zstd v1.5.0 // indirect
 	github.com/RoaringBitmap/roaring/v2 v2.8.0 // indirect
 	github.com/ardielle/ardielle-go v1.5.2 // indirect

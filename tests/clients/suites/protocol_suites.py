@@ -33,6 +33,7 @@ KAFKA_VERSION = "4.2.0"
 # A test of franz-go sets this limit on its topic. Unlike in Kafka, a topic cannot exceed the broker's limit.
 KAFKA_CONFIG = '[standalone.broker]\nmax_message_size = "10MiB"\n'
 NSQ_HTTP_PORT = 4151
+MANAGEMENT_PORT = 15672
 NSQ_CONFIG = """
 [standalone]
 nsq_http_port = {port}
@@ -50,8 +51,9 @@ class Suite(ABC):
     protocol: str
     directory: Path
     command: list[str]
-    # The port that the tests hard-code, if any.
+    # The ports that the tests hard-code, if any.
     port = 0
+    http_port = 0
     # The configuration file of the server.
     config = ""
 
@@ -172,6 +174,32 @@ class AmqpGo(GoSuite):
         return {"AMQP_URL": f"amqp://guest:guest@{address}/"}
 
 
+class Amqp1Go(GoSuite):
+    """RabbitMQ's client for AMQP 1.0. Its tests are Ginkgo's specifications, and use the management API too."""
+
+    protocol, port, http_port = "amqp", 5672, MANAGEMENT_PORT
+    # A test looks for this word in the name of the node.
+    config = '[standalone.broker]\ncluster = "rabbit"\n'
+    # These need the certificates, virtual hosts and OAuth plugin of the client's own CI.
+    UNSUITABLE = "AMQP TLS connection|OAuth2 Tests|in different vhosts"
+
+    def prepare(self) -> None:
+        self.copy_module("github.com/rabbitmq/rabbitmq-amqp-go-client@v1.0.0")
+        self.build(self.directory / "pkg/rabbitmqamqp")
+        # Ginkgo refuses `-test.parallel`.
+        self.command[1:] = ["-test.v", f"-ginkgo.focus={self.only}", f"-ginkgo.junit-report={self.root}/report.xml"]
+        self.command.append(f"-ginkgo.skip={self.UNSUITABLE}")
+        self.directory /= "pkg/rabbitmqamqp"
+
+    def environment(self, address: str) -> dict[str, str]:
+        return {}
+
+    def outcomes(self) -> dict[str, str]:
+        cases = ElementTree.parse(self.root / "report.xml").iter("testcase")
+        named = {re.sub(r"\W+", "_", it.attrib["name"].removeprefix("[It] ")): it.attrib["status"] for it in cases}
+        return {name: "pass" if status == "passed" else "fail" for name, status in named.items() if status != "skipped"}
+
+
 class PyAmqp(PythonSuite):
     protocol = "amqp"
 
@@ -205,6 +233,7 @@ SUITES: dict[str, type[Suite]] = {
     "kafka-python": KafkaPython,
     "paho-go": PahoGo,
     "amqp091-go": AmqpGo,
+    "rabbitmq-amqp-go": Amqp1Go,
     "py-amqp": PyAmqp,
     "go-nsq": GoNsq,
 }
@@ -215,7 +244,7 @@ def install_server(suite: Suite, binary: str) -> AbstractContextManager[Service]
     if binary != REFERENCE:
         config = suite.root / "geminga.toml"
         config.write_text(suite.config)
-        return geminga.standalone(Path(binary), suite.root, config, suite.protocol, suite.port)
+        return geminga.standalone(Path(binary), suite.root, config, suite.protocol, suite.port, suite.http_port)
     if suite.protocol == "kafka":
         tools.kafka_jars()
         return apache_kafka.standalone(suite.root)
@@ -227,7 +256,7 @@ def install_server(suite: Suite, binary: str) -> AbstractContextManager[Service]
         tls = [f"--tls-cert={suite.directory}/test/server.pem", f"--tls-key={suite.directory}/test/server.key"]
         return nsqd.standalone(suite.root, *tls, port=suite.port, http_port=NSQ_HTTP_PORT)
     tools.rabbitmq()
-    return rabbitmq.standalone(suite.root)
+    return rabbitmq.standalone(suite.root, bool(suite.http_port), port=suite.port, http_port=suite.http_port)
 
 
 def run(suite: Suite, binary: str) -> dict[str, str]:

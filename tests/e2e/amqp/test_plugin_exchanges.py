@@ -55,6 +55,15 @@ def test_a_hash_exchange_spreads_keys_by_weight(channel: Channel) -> None:
         channel.bound(exchange, "heavy")
 
 
+def test_a_random_exchange_gives_each_message_to_one_queue(channel: Channel) -> None:
+    exchange = channel.exchange("x-local-random")
+    queues = [channel.bound(exchange, "") for _ in range(2)]
+    for number in range(50):
+        channel.publish("", b"%d" % number, exchange=exchange)
+    first, second = (channel.drain(queue) for queue in queues)
+    assert first and second and sorted(map(int, first + second)) == list(range(50))
+
+
 @pytest.mark.parametrize("arguments", [{"hash-header": "user"}, {"hash-property": "message_id"}], ids=["header", "property"])
 def test_a_hash_exchange_can_ignore_the_key(channel: Channel, arguments: dict[str, str]) -> None:
     exchange = channel.exchange("x-consistent-hash", arguments=arguments)

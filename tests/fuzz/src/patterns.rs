@@ -4,7 +4,7 @@
 
 use crate::alloc::within_request_limits;
 use geminga_broker::catalog::{Classes, NamePattern, Pattern};
-use geminga_broker_rules::filter::Filter;
+use geminga_broker_rules::filter::{AmqpValue, Filter};
 use geminga_broker_rules::format::Message;
 use geminga_common::names::TopicName;
 
@@ -57,7 +57,11 @@ pub fn run(data: &[u8]) {
                 .map(|(it, topic)| it.matches(&topic))
         }
         3 => _ = Filter::parse(pattern).map(|filter| filter.matches(&Sample(value))),
-        _ => _ = Filter::parse_jms(pattern).map(|filter| filter.matches(&Sample(value))),
+        _ => {
+            _ = Filter::parse_jms(pattern).map(|filter| filter.matches(&Sample(value)));
+            let field = AmqpValue::Bytes(value.as_bytes());
+            _ = Filter::parse_amqp(pattern).map(|filter| filter.matches_amqp(&|_| Some(field)));
+        }
     });
 }
 

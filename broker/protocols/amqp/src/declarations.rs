@@ -2,12 +2,14 @@
 
 use crate::access::Access;
 use crate::error::Exception;
+use crate::topology::Request;
 use crate::topology::{
     Exchange, ExchangeKind, Queue, QueueArguments, QueueEntry, QueueType, check_hash_arguments,
     check_same_queue,
 };
 use crate::wire::{Arguments, Value};
 use geminga_broker_gateway::Core;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::NamespaceName;
 
 /// The property of a namespace that names the type of new queues without `x-queue-type`.
@@ -17,7 +19,7 @@ const ALTERNATE: &str = "alternate-exchange";
 
 /// The names of the types of exchanges.
 #[must_use]
-pub fn exchange_types() -> [&'static str; 6] {
+pub fn exchange_types() -> [&'static str; 7] {
     ExchangeKind::ALL.map(ExchangeKind::name)
 }
 
@@ -69,6 +71,14 @@ pub(crate) async fn check_queue(
             ));
         }
         _ => {}
+    }
+    Ok(())
+}
+
+/// Refuses a declaration that the brokers of an older release could not read.
+pub(crate) async fn check_level(core: &Core, request: &Request) -> Result<(), Exception> {
+    if matches!(request, Request::DeclareExchange(it) if it.routing() == ExchangeKind::LocalRandom) {
+        core.require_level(Level::AMQP_SECTIONS, "the exchange type x-local-random").await?;
     }
     Ok(())
 }

@@ -3,12 +3,13 @@
 //! | Bytes | Field of a message (big endian) |
 //! |---|---|
 //! | 1 | version: 1 |
-//! | 1 | flags: 1 for a dead letter; 2 if it has `BCC` keys |
+//! | 1 | flags: 1 for a dead letter; 2 if it has `BCC` keys; 4 if it has sections, from level 8 on |
 //! | 4 | index within the entry |
 //! | 8 | time of arrival, in milliseconds since 1970 |
 //! | 1 + n | exchange |
 //! | 1 + n | routing key |
 //! | 4 + n | only with flag 2: the items of the `BCC` array |
+//! | 4 + n | only with flag 4: the [sections](crate::sections) of a message of AMQP 1.0 |
 //! | 4 + n | property flags and values, as in a content header |
 //! | 4 + n | body |
 
@@ -20,6 +21,7 @@ use geminga_broker_rules::format::Opaque;
 const VERSION: u8 = 1;
 const DEAD_LETTER: u8 = 1;
 const HAS_BCC: u8 = 2;
+const HAS_SECTIONS: u8 = 4;
 const FIXED_BYTES: usize = 24;
 
 /// A stored message.
@@ -33,6 +35,8 @@ pub(crate) struct Message<'a> {
     pub(crate) routing_key: &'a str,
     /// The routing keys that consumers must not see. A dead letter is routed by them too.
     pub(crate) bcc: Option<&'a [u8]>,
+    /// What AMQP 1.0 needs besides the body to deliver the message as it was sent.
+    pub(crate) sections: Option<&'a [u8]>,
     pub(crate) properties: &'a [u8],
     pub(crate) body: &'a [u8],
 }
@@ -40,7 +44,7 @@ pub(crate) struct Message<'a> {
 impl<'a> Message<'a> {
     pub(crate) fn read(fields: &mut Fields<'a>) -> Option<Self> {
         fields.u8().filter(|version| *version == VERSION)?;
-        let flags = fields.u8().filter(|flags| flags & !(DEAD_LETTER | HAS_BCC) == 0)?;
+        let flags = fields.u8().filter(|flags| flags & !(DEAD_LETTER | HAS_BCC | HAS_SECTIONS) == 0)?;
         Some(Self {
             is_dead_letter: flags & DEAD_LETTER != 0,
             nth: fields.u32()?,
@@ -48,6 +52,7 @@ impl<'a> Message<'a> {
             exchange: fields.text()?,
             routing_key: fields.text()?,
             bcc: if flags & HAS_BCC == 0 { None } else { Some(fields.long()?) },
+            sections: if flags & HAS_SECTIONS == 0 { None } else { Some(fields.long()?) },
             properties: fields.long()?,
             body: fields.long()?,
         })
@@ -83,20 +88,21 @@ impl<'a> Message<'a> {
 
     /// The encoded size without the body.
     pub(crate) fn head_size(&self) -> usize {
-        let bcc = self.bcc.map_or(0, |keys| 4 + keys.len());
-        FIXED_BYTES + bcc + self.exchange.len() + self.routing_key.len() + self.properties.len()
+        let optional: usize = [self.bcc, self.sections].iter().flatten().map(|field| 4 + field.len()).sum();
+        FIXED_BYTES + optional + self.exchange.len() + self.routing_key.len() + self.properties.len()
     }
 
     /// Writes everything but the body, which the caller appends.
     pub(crate) fn put_head(&self, out: &mut Vec<u8>, body_size: usize) {
         out.put_u8(VERSION);
-        out.put_u8(u8::from(self.is_dead_letter) | self.bcc.map_or(0, |_| HAS_BCC));
+        let optional = self.bcc.map_or(0, |_| HAS_BCC) | self.sections.map_or(0, |_| HAS_SECTIONS);
+        out.put_u8(u8::from(self.is_dead_letter) | optional);
         out.put_u32(self.nth);
         out.put_u64(self.arrival_ms);
         put_short(out, self.exchange.as_bytes());
         put_short(out, self.routing_key.as_bytes());
-        if let Some(keys) = self.bcc {
-            put_long(out, keys);
+        for field in [self.bcc, self.sections].into_iter().flatten() {
+            put_long(out, field);
         }
         put_long(out, self.properties);
         out.put_u32(body_size as u32);

@@ -56,6 +56,11 @@ pub(crate) fn described(kind: &str, name: &str) -> String {
     format!("{kind} '{name}'{THIS_VHOST}")
 }
 
+/// Names the virtual host in the text of an error.
+pub(crate) fn name_vhost(text: &str, name: &str) -> String {
+    text.replacen(THIS_VHOST, &format!(" in vhost '{name}'"), 1)
+}
+
 /// An error that closes a channel or a connection.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Exception {
@@ -87,7 +92,7 @@ impl Exception {
 
     /// Names the virtual host as the client has named it.
     pub(crate) fn in_vhost(&self, name: &str) -> Self {
-        self.code.with(self.text.replacen(THIS_VHOST, &format!(" in vhost '{name}'"), 1))
+        self.code.with(name_vhost(&self.text, name))
     }
 
     /// Clients react to this code by reconnecting.

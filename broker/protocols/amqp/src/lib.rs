@@ -1,22 +1,26 @@
-//! The AMQP 0-9-1 protocol: connections, exchanges, bindings and the entry format. `README.md` lists the modules.
+//! AMQP 0-9-1 and 1.0: connections, exchanges, bindings and the entry format. `README.md` lists the modules.
 
 mod access;
 mod bridge;
 mod channel;
 mod connection;
 mod declarations;
+mod encoding;
 mod entry;
 mod error;
 mod format;
 pub mod fuzz;
 mod inventory;
+mod login;
 mod management;
 mod metrics;
 mod names;
 mod presence;
 mod publishing;
 pub mod queue;
+mod sections;
 mod server;
+mod session;
 #[cfg(test)]
 mod tests;
 mod topology;

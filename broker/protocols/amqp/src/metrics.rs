@@ -7,6 +7,8 @@ pub(crate) struct Metrics {
     pub(crate) connections: Gauge,
     pub(crate) channels: Gauge,
     pub(crate) consumers: Gauge,
+    pub(crate) links: Gauge,
+    pub(crate) waiting_links: Gauge,
     pub(crate) exceptions: Counter,
     pub(crate) received: Counter,
     pub(crate) unroutable: Counter,
@@ -19,8 +21,14 @@ impl Metrics {
     pub(crate) fn add_to(&self, page: &mut Page, labels: &Labels) {
         let mut gauge = |name, help, gauge: &Gauge| page.gauge(name, help, labels, gauge.get() as f64);
         gauge("geminga_amqp_connections", "Open AMQP connections.", &self.connections);
-        gauge("geminga_amqp_channels", "Open AMQP channels.", &self.channels);
+        gauge("geminga_amqp_channels", "Open AMQP channels and sessions.", &self.channels);
         gauge("geminga_amqp_consumers", "AMQP consumers connected to this broker.", &self.consumers);
+        gauge("geminga_amqp_links", "Attached links of AMQP 1.0.", &self.links);
+        gauge(
+            "geminga_amqp_links_waiting",
+            "Links that wait for their client or for storage.",
+            &self.waiting_links,
+        );
         let mut counter = |name, help, it: &Counter| page.counter(name, help, labels, it.get() as f64);
         counter(
             "geminga_amqp_exceptions_total",

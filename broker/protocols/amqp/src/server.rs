@@ -12,7 +12,7 @@ use geminga_common::tls::Stream;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Serves clients of AMQP 0-9-1. Cheap to clone.
+/// Serves clients of AMQP 0-9-1 and 1.0. Cheap to clone.
 #[derive(Clone)]
 pub struct AmqpServer(pub(crate) Arc<Vhosts>);
 

@@ -1,6 +1,8 @@
 //! Writes frames and heartbeats to a client, also while its connection waits for a queue.
 
+use crate::encoding::EMPTY_FRAME;
 use crate::error::{Exception, ReplyCode};
+use crate::presence::Version;
 use crate::wire::{FRAME_MIN, Output};
 use amq_protocol::protocol::connection::{AMQPMethod, Blocked, Unblocked};
 use futures::FutureExt as _;
@@ -32,6 +34,7 @@ pub(crate) fn ticks(period: Duration) -> Interval {
 
 pub(crate) struct Writer {
     pub(crate) out: Output,
+    pub(crate) version: Version,
     /// Whether the client understands `connection.blocked`.
     pub(crate) announces_blocking: bool,
     socket: Metered<WriteHalf>,
@@ -44,6 +47,7 @@ impl Writer {
     pub(crate) fn new(socket: Metered<WriteHalf>, timer: StorageTimer) -> Self {
         Self {
             out: Output::new(FRAME_MIN),
+            version: Version::default(),
             announces_blocking: false,
             socket,
             timer,
@@ -69,8 +73,10 @@ impl Writer {
         self.ticks.tick().await;
         // Frees the capacity that a burst has left.
         self.out.bytes.shrink();
-        if self.sends_heartbeats {
-            self.out.heartbeat();
+        match self.version {
+            _ if !self.sends_heartbeats => {}
+            Version::V0_9_1 => self.out.heartbeat(),
+            Version::V1_0 => self.out.bytes.tail().extend_from_slice(EMPTY_FRAME),
         }
         Ok(())
     }

@@ -7,10 +7,18 @@
 use super::NAMES_MAX;
 use std::cmp::Ordering;
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Dialect {
+    Plain,
+    Jms,
+    /// As JMS, with other identifiers and literals, and RabbitMQ's results for values of unexpected types.
+    Amqp,
+}
+
 pub(super) struct Bindings<'a> {
     /// The value of each identifier of a filter, if the message has one.
     pub(super) values: [Option<Value<'a>>; NAMES_MAX],
-    pub(super) is_jms: bool,
+    pub(super) dialect: Dialect,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -71,16 +79,25 @@ pub(super) enum Value<'a> {
     Text(&'a str),
     /// Text that is never converted.
     String(&'a str),
+    Binary(&'a [u8]),
     Number(Number),
     Boolean(bool),
 }
 
-impl Value<'_> {
+impl<'a> Value<'a> {
+    fn bytes(self) -> Option<&'a [u8]> {
+        match self {
+            Self::Text(text) | Self::String(text) => Some(text.as_bytes()),
+            Self::Binary(bytes) => Some(bytes),
+            Self::Number(_) | Self::Boolean(_) => None,
+        }
+    }
+
     fn number(self) -> Option<Number> {
         match self {
             Self::Text(text) => Number::parse(text),
             Self::Number(number) => Some(number),
-            Self::String(_) | Self::Boolean(_) => None,
+            Self::String(_) | Self::Binary(_) | Self::Boolean(_) => None,
         }
     }
 
@@ -89,11 +106,11 @@ impl Value<'_> {
             Self::Text(text) if text.eq_ignore_ascii_case("true") => Some(true),
             Self::Text(text) if text.eq_ignore_ascii_case("false") => Some(false),
             Self::Boolean(value) => Some(value),
-            Self::Text(_) | Self::String(_) | Self::Number(_) => None,
+            Self::Text(_) | Self::String(_) | Self::Binary(_) | Self::Number(_) => None,
         }
     }
 
-    fn equals(self, other: Self) -> Option<bool> {
+    pub(super) fn equals(self, other: Self) -> Option<bool> {
         match (self, other) {
             (Self::Text(a), Self::Text(b)) => Some(a == b),
             (Self::Boolean(_), _) | (_, Self::Boolean(_)) => Some(self.boolean()? == other.boolean()?),
@@ -103,10 +120,9 @@ impl Value<'_> {
 
     /// Two texts are compared as numbers if both are numbers, and otherwise byte by byte.
     fn compare(self, other: Self) -> Option<Ordering> {
-        match (self.number().zip(other.number()), self, other) {
-            (Some((a, b)), ..) => a.compare(b),
-            (None, Self::Text(a) | Self::String(a), Self::Text(b) | Self::String(b)) => Some(a.cmp(b)),
-            _ => None,
+        match self.number().zip(other.number()) {
+            Some((a, b)) => a.compare(b),
+            None => Some(self.bytes()?.cmp(other.bytes()?)),
         }
     }
 }
@@ -114,6 +130,7 @@ impl Value<'_> {
 #[derive(Debug)]
 pub(super) enum Expression {
     Text(String),
+    Binary(Vec<u8>),
     Number(Number),
     Boolean(bool),
     /// The index of an identifier in the bindings.
@@ -147,21 +164,24 @@ impl Expression {
 
     fn value<'a>(&'a self, bindings: &Bindings<'a>) -> Option<Value<'a>> {
         let value_of = |operand: &'a Self| operand.value(bindings);
-        let mismatch = bindings.is_jms.then_some(false);
+        let is_typed = bindings.dialect != Dialect::Plain;
+        let is_amqp = bindings.dialect == Dialect::Amqp;
+        let mismatch = is_typed.then_some(false);
         let truth = match self {
-            Self::Text(text) if bindings.is_jms => return Some(Value::String(text)),
+            Self::Text(text) if is_typed => return Some(Value::String(text)),
+            Self::Binary(bytes) => return Some(Value::Binary(bytes)),
             Self::Text(text) => return Some(Value::Text(text)),
             Self::Number(number) => return Some(Value::Number(*number)),
             Self::Name(index) => return bindings.values[*index],
             Self::Arithmetic(first, steps) => {
                 let step = |result: Number, (operator, operand): &'a (&str, Self)| {
-                    // The JMS client divides integers as floating-point numbers.
-                    let result = if bindings.is_jms && *operator == "/" {
-                        Number::Float(result.float())
-                    } else {
-                        result
-                    };
-                    result.apply(operator, value_of(operand)?.number()?)
+                    let operand = value_of(operand)?.number()?;
+                    match (*operator, result, operand) {
+                        // The JMS client and RabbitMQ divide integers as floating-point numbers.
+                        ("/", ..) if is_typed => Number::Float(result.float()).apply(operator, operand),
+                        ("%", Number::Float(_), _) | ("%", _, Number::Float(_)) if is_amqp => None,
+                        _ => result.apply(operator, operand),
+                    }
                 };
                 return steps.iter().try_fold(value_of(first)?.number()?, step).map(Value::Number);
             }
@@ -178,11 +198,12 @@ impl Expression {
             }
             Self::In(value, choices) => {
                 let value = value_of(value)?;
-                any(choices.iter().map(|choice| value.equals(value_of(choice)?)))?
+                any(choices.iter().map(|choice| value.equals(value_of(choice)?)))
+                    .or(is_amqp.then_some(false))?
             }
             Self::Like(value, pattern) => match value_of(value)? {
                 Value::Text(text) | Value::String(text) => pattern.is_match(text),
-                Value::Number(_) | Value::Boolean(_) => mismatch?,
+                Value::Binary(_) | Value::Number(_) | Value::Boolean(_) => mismatch.filter(|_| !is_amqp)?,
             },
             Self::IsNull(value) => value_of(value).is_none(),
             Self::Not(operand) => !operand.truth(bindings)?,

@@ -1,7 +1,7 @@
 //! JMS header fields and typed properties, as DataStax's client stores them in a Pulsar message.
 
 use super::NAMES_MAX;
-use super::evaluate::{Bindings, Expression, Number, Value};
+use super::evaluate::{Bindings, Dialect, Expression, Number, Value};
 use crate::format::Message;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use geminga_common::ids::Position;
@@ -84,7 +84,7 @@ pub(super) fn matches(
             (name, text) => header(name, text, message).or_else(|| typed(text?, types[index])),
         };
     }
-    condition.truth(&Bindings { values, is_jms: true }) == Some(true)
+    condition.truth(&Bindings { values, dialect: Dialect::Jms }) == Some(true)
 }
 
 /// The value of a header field. The client stores none that has its default value.

@@ -1,7 +1,7 @@
 //! Splits a selector into tokens.
 
-use super::FilterError;
-use super::evaluate::Number;
+use super::evaluate::{Dialect, Number};
+use super::{FilterError, amqp};
 
 const KEYWORDS: [&str; 11] =
     ["AND", "BETWEEN", "ESCAPE", "FALSE", "IN", "IS", "LIKE", "NOT", "NULL", "OR", "TRUE"];
@@ -14,17 +14,18 @@ pub(super) enum Token {
     Fixed(&'static str),
     Name(String),
     Text(String),
+    Binary(Vec<u8>),
     Number(Number),
     End,
 }
 
 /// Returns the tokens with their byte offsets. The last one is [`Token::End`].
-pub(super) fn tokens(text: &str, is_jms: bool) -> Result<Vec<(usize, Token)>, FilterError> {
+pub(super) fn tokens(text: &str, dialect: Dialect) -> Result<Vec<(usize, Token)>, FilterError> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let offset = text.len() - rest.len();
-        let (token, length) = first_token(rest, is_jms).map_err(|reason| FilterError { offset, reason })?;
+        let (token, length) = first_token(rest, dialect).map_err(|reason| FilterError { offset, reason })?;
         tokens.push((offset, token));
         rest = rest[length..].trim_start();
     }
@@ -33,21 +34,53 @@ pub(super) fn tokens(text: &str, is_jms: bool) -> Result<Vec<(usize, Token)>, Fi
 }
 
 /// The token at the start of `text`, and its length.
-fn first_token(text: &str, is_jms: bool) -> Result<(Token, usize), &'static str> {
+fn first_token(text: &str, dialect: Dialect) -> Result<(Token, usize), &'static str> {
     if let Some(symbol) = SYMBOLS.iter().find(|symbol| text.starts_with(**symbol)) {
         return Ok((Token::Fixed(symbol), symbol.len()));
+    }
+    if let Some(token) = (dialect == Dialect::Amqp).then(|| amqp_token(text)).flatten() {
+        return token;
     }
     match text.chars().next() {
         Some('\'') => quoted(text, '\'').map(|(value, length)| (Token::Text(value), length)),
         Some('"') => quoted(text, '"').map(|(value, length)| (Token::Name(value), length)),
-        Some('0'..='9' | '.') => number(text, is_jms),
+        Some('0'..='9' | '.') => number(text, dialect),
         Some(first) if first.is_alphabetic() || "_$".contains(first) => {
-            let word =
-                text.split(|c: char| !c.is_alphanumeric() && !"_$.".contains(c)).next().unwrap_or(text);
-            let keyword = KEYWORDS.iter().find(|keyword| keyword.eq_ignore_ascii_case(word));
-            Ok((keyword.map_or_else(|| Token::Name(word.to_owned()), |word| Token::Fixed(word)), word.len()))
+            let word = first_word(text);
+            let token = match KEYWORDS.iter().find(|keyword| keyword.eq_ignore_ascii_case(word)) {
+                Some(keyword) if dialect != Dialect::Amqp || *keyword != "BETWEEN" => Token::Fixed(keyword),
+                _ if dialect == Dialect::Amqp => Token::Name(amqp::identifier(word)?),
+                _ => Token::Name(word.to_owned()),
+            };
+            Ok((token, word.len()))
         }
         _ => Err("unexpected character"),
+    }
+}
+
+fn first_word(text: &str) -> &str {
+    text.split(|c: char| !c.is_alphanumeric() && !"_$.".contains(c)).next().unwrap_or(text)
+}
+
+/// The token at the start of `text`, if only AMQP has it.
+fn amqp_token(text: &str) -> Option<Result<(Token, usize), &'static str>> {
+    let word = first_word(text);
+    if let Some(digits) = word.strip_prefix("0x") {
+        let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+        let bytes: Option<Vec<_>> = (0..digits.len().max(1)).step_by(2).map(byte).collect();
+        return Some(bytes.map(|bytes| (Token::Binary(bytes), word.len())).ok_or("invalid binary constant"));
+    }
+    if word == "UTC" {
+        let rest = text[word.len()..].trim_start().strip_prefix('(')?.trim_start().strip_prefix(')')?;
+        return Some(Ok((Token::Name(amqp::NOW.to_owned()), text.len() - rest.len())));
+    }
+    match text.chars().next()? {
+        '"' => Some(quoted(text, '"').map(|(value, length)| (Token::Text(value), length))),
+        '[' => Some(
+            quoted(text, ']')
+                .map(|(name, length)| (Token::Name(amqp::delimited(&name.replace("[[", "["))), length)),
+        ),
+        _ => None,
     }
 }
 
@@ -64,7 +97,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, usize), &'static str> {
     Err("the closing quote is missing")
 }
 
-fn number(text: &str, is_jms: bool) -> Result<(Token, usize), &'static str> {
+fn number(text: &str, dialect: Dialect) -> Result<(Token, usize), &'static str> {
     let mut previous = ' ';
     let is_end = |c: char| {
         let is_exponent_sign = "+-".contains(c) && "eE".contains(std::mem::replace(&mut previous, c));
@@ -72,7 +105,7 @@ fn number(text: &str, is_jms: bool) -> Result<(Token, usize), &'static str> {
         !(c.is_ascii_alphanumeric() || c == '.' || is_exponent_sign)
     };
     let length = text.find(is_end).unwrap_or(text.len());
-    let parse = if is_jms { java_literal } else { Number::parse };
+    let parse = if dialect == Dialect::Jms { java_literal } else { Number::parse };
     Ok((Token::Number(parse(&text[..length]).ok_or("invalid number")?), length))
 }
 

@@ -1,7 +1,8 @@
-//! Subscription filters: SQL-92 selectors over a message's properties and key, as in JMS and RocketMQ.
+//! Subscription filters: SQL-92 selectors over a message's properties and key, as in JMS, RocketMQ and AMQP 1.0.
 //!
 //! `docs/guides/filters.md` describes the language. Matching allocates only for some JMS header fields and long patterns.
 
+mod amqp;
 mod evaluate;
 mod jms;
 mod lexer;
@@ -11,7 +12,8 @@ mod parser;
 mod tests;
 
 use crate::format::Message;
-use evaluate::{Bindings, Expression, Value};
+pub use amqp::{AmqpField, AmqpValue};
+use evaluate::{Bindings, Dialect, Expression, Value};
 use geminga_common::error::Code;
 pub use jms::{JMS_FILTERING, JMS_SELECTOR, Location, jms_expiration_ms, jms_selector};
 
@@ -38,7 +40,7 @@ pub struct Filter {
     condition: Expression,
     /// The identifiers, which the expression refers to by index.
     names: Vec<String>,
-    is_jms: bool,
+    dialect: Dialect,
 }
 
 impl Filter {
@@ -47,7 +49,7 @@ impl Filter {
     /// # Errors
     /// The text is not a valid condition, or exceeds a limit.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
-        Self::parse_dialect(text, false)
+        Self::parse_dialect(text, Dialect::Plain)
     }
 
     /// Parses a JMS selector, which has header fields and Java's literals, and never converts strings.
@@ -55,17 +57,30 @@ impl Filter {
     /// # Errors
     /// As for [`Self::parse`].
     pub fn parse_jms(text: &str) -> Result<Self, FilterError> {
-        Self::parse_dialect(text, true)
+        Self::parse_dialect(text, Dialect::Jms)
     }
 
-    fn parse_dialect(text: &str, is_jms: bool) -> Result<Self, FilterError> {
+    /// Parses an SQL filter of AMQP 1.0, for [`Self::matches_amqp`].
+    ///
+    /// # Errors
+    /// As for [`Self::parse`].
+    pub fn parse_amqp(text: &str) -> Result<Self, FilterError> {
+        Self::parse_dialect(text, Dialect::Amqp)
+    }
+
+    /// Whether the condition is true for the message whose fields `lookup` returns.
+    pub fn matches_amqp<'a>(&self, lookup: &dyn Fn(AmqpField<'_>) -> Option<AmqpValue<'a>>) -> bool {
+        amqp::matches(&self.condition, &self.names, lookup)
+    }
+
+    fn parse_dialect(text: &str, dialect: Dialect) -> Result<Self, FilterError> {
         if text.len() > LENGTH_MAX {
             return Err(FilterError {
                 offset: LENGTH_MAX,
                 reason: "the expression is longer than 8192 bytes",
             });
         }
-        parser::parse(text, is_jms)
+        parser::parse(text, dialect)
     }
 
     /// Whether the condition is true for the message. One that is unknown, as after a comparison with a
@@ -77,7 +92,7 @@ impl Filter {
 
     /// Like [`Self::matches`], for a selector that may refer to the message's id.
     pub fn matches_at(&self, message: &dyn Message, location: Option<Location>) -> bool {
-        if self.is_jms {
+        if self.dialect == Dialect::Jms {
             return jms::matches(&self.condition, &self.names, message, location);
         }
         let index_of = |name: &str| self.names.iter().position(|known| known == name);
@@ -90,6 +105,6 @@ impl Filter {
         if let Some(index) = index_of(KEY) {
             values[index] = message.key().map(Value::Text);
         }
-        self.condition.truth(&Bindings { values, is_jms: false }) == Some(true)
+        self.condition.truth(&Bindings { values, dialect: Dialect::Plain }) == Some(true)
     }
 }

@@ -1,6 +1,6 @@
 //! Parses a selector by recursive descent, with SQL's operator precedence.
 
-use super::evaluate::{Expression, Number};
+use super::evaluate::{Dialect, Expression, Number};
 use super::lexer::{Token, tokens};
 use super::like::{Like, Part};
 use super::{Filter, FilterError, NAMES_MAX, jms};
@@ -21,17 +21,17 @@ struct Parser {
     names: Vec<String>,
     depth: usize,
     patterns: usize,
-    is_jms: bool,
+    dialect: Dialect,
 }
 
-pub(super) fn parse(text: &str, is_jms: bool) -> Parsed<Filter> {
-    let tokens = tokens(text, is_jms)?.into_iter().rev().collect();
-    let mut parser = Parser { tokens, names: Vec::new(), depth: 0, patterns: 0, is_jms };
+pub(super) fn parse(text: &str, dialect: Dialect) -> Parsed<Filter> {
+    let tokens = tokens(text, dialect)?.into_iter().rev().collect();
+    let mut parser = Parser { tokens, names: Vec::new(), depth: 0, patterns: 0, dialect };
     let condition = parser.or()?;
     if *parser.peek() != Token::End {
         return parser.fail("expected AND, OR or the end");
     }
-    Ok(Filter { condition: parser.condition(condition)?, names: parser.names, is_jms })
+    Ok(Filter { condition: parser.condition(condition)?, names: parser.names, dialect })
 }
 
 impl Parser {
@@ -75,9 +75,10 @@ impl Parser {
     /// Refuses an expression that can never be true or false.
     fn condition(&self, expression: Expression) -> Parsed {
         match expression {
-            Expression::Text(_) | Expression::Number(_) | Expression::Arithmetic(..) => {
-                self.fail("expected a condition before this point, not a value")
-            }
+            Expression::Text(_)
+            | Expression::Binary(_)
+            | Expression::Number(_)
+            | Expression::Arithmetic(..) => self.fail("expected a condition before this point, not a value"),
             condition => Ok(condition),
         }
     }
@@ -150,9 +151,10 @@ impl Parser {
 
     fn list(&mut self) -> Parsed<Vec<Expression>> {
         self.expect("(", "expected a list in parentheses")?;
-        let mut values = vec![self.signed()?];
+        let item = if self.dialect == Dialect::Amqp { Self::sum } else { Self::signed };
+        let mut values = vec![item(self)?];
         while self.accept(",") {
-            values.push(self.signed()?);
+            values.push(item(self)?);
         }
         self.expect(")", "expected a comma or a closing parenthesis")?;
         Ok(values)
@@ -223,6 +225,7 @@ impl Parser {
             Token::Fixed(word @ ("TRUE" | "FALSE")) => Expression::Boolean(word == "TRUE"),
             Token::Fixed("NULL") => return self.fail("compare with NULL by IS NULL or IS NOT NULL"),
             Token::Text(text) => Expression::Text(text),
+            Token::Binary(bytes) => Expression::Binary(bytes),
             Token::Number(number) => Expression::Number(number),
             Token::Name(name) => Expression::Name(self.name_index(name)?),
             Token::Fixed(_) | Token::End => return self.fail("expected a property name or a value"),
@@ -235,7 +238,7 @@ impl Parser {
         if let Some(index) = self.names.iter().position(|known| *known == name) {
             return Ok(index);
         }
-        if self.is_jms && jms::UNSUPPORTED.contains(&name.as_str()) {
+        if self.dialect == Dialect::Jms && jms::UNSUPPORTED.contains(&name.as_str()) {
             return self.fail("a selector cannot use JMSDestination, JMSRedelivered or JMSXDeliveryCount");
         }
         if self.names.len() == NAMES_MAX {

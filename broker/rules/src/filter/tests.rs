@@ -30,6 +30,30 @@ fn truth(text: &str) -> Option<bool> {
 }
 
 #[test]
+fn amqp_has_its_own_tokens_and_survives_random_ones() {
+    let lookup = |field: AmqpField<'_>| match field {
+        AmqpField::ApplicationProperty("a]b") => Some(AmqpValue::Bytes(b"\xff")),
+        AmqpField::ApplicationProperty("between") | AmqpField::Now => Some(AmqpValue::Integer(10)),
+        AmqpField::Property("group-id") => Some(AmqpValue::Bytes(b"x")),
+        _ => None,
+    };
+    let valid = r#"[a]]b] = 0xFF AND a.between = 010 AND between = UTC ( ) AND properties.group_id = "x""#;
+    assert!(Filter::parse_amqp(valid).unwrap().matches_amqp(&lookup));
+    for invalid in ["m.x = 1", "p.other = 1", "a = 0xF", "a = 0x", "a = 0xéa", "[a = 1", "a BETWEEN 1 AND 2"]
+    {
+        assert!(Filter::parse_amqp(invalid).is_err(), "{invalid}");
+    }
+    let mut rng = Rng::seeded(1);
+    for _ in 0..3000 {
+        let mut text: Vec<_> = valid.chars().collect();
+        let other = ['é', '[', ']', '"', '(', '.', '0', ' '][rng.below(8) as usize];
+        text[rng.below(valid.len() as u64) as usize] = other;
+        let _may_fail =
+            Filter::parse_amqp(&String::from_iter(text)).map(|filter| filter.matches_amqp(&lookup));
+    }
+}
+
+#[test]
 fn conditions_are_true_false_or_unknown() {
     let true_ones = [
         "region = 'eu' and price > 10",

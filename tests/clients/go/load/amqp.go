@@ -113,10 +113,14 @@ func runAMQP(o *options) result {
 	publisher := newAMQPPublisher(o)
 	depth := publisher.declare()
 	var consumer *subscription
-	if o.mode == "publish" && o.subscriptions > 0 {
-		consumer = consumeAMQP(o)
+	measured, consume := sender(publisher), consumeAMQP
+	if o.amqp1 {
+		measured, consume = newAMQP1Publisher(o), consumeAMQP1
 	}
-	r := measure(o, began, publisher, consumer)
+	if o.mode == "publish" && o.subscriptions > 0 {
+		consumer = consume(o)
+	}
+	r := measure(o, began, measured, consumer)
 	if found, expected := publisher.declare(), depth+r.Published-r.Delivered; found != expected {
 		fail("the queue holds %d messages instead of %d", found, expected)
 	}

@@ -1,4 +1,4 @@
-// Command load runs one workload through Pulsar's Go client, franz-go, amqp091-go, go-nsq or nats.go and prints one line of JSON.
+// Command load runs one workload through Pulsar's Go client, franz-go, amqp091-go, go-amqp, go-nsq or nats.go and prints one line of JSON.
 // A failed send, or a delivery that is missing, repeated or of the wrong size, fails the run.
 package main
 

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-const help = `Runs one workload through Pulsar's Go client, franz-go, amqp091-go, go-nsq or nats.go and prints one line of JSON.
+const help = `Runs one workload through Pulsar's Go client, franz-go, amqp091-go, go-amqp, go-nsq or nats.go and prints one line of JSON.
 
   load -batch -pids 123                           1 KiB batched, as fast as possible
   load -size 100                                  100 B unbatched, as fast as possible
@@ -35,7 +35,7 @@ type options struct {
 	size, messages, topics, subscriptions, consumers, keys, slowest, heapMB int
 	priorities, connections                                                 int
 	seconds, rate                                                           float64
-	batch, share, wait                                                      bool
+	amqp1, batch, share, wait                                               bool
 	pids                                                                    []int
 }
 
@@ -59,6 +59,7 @@ func parseOptions() *options {
 	flag.IntVar(&o.priorities, "priorities", 0, "use a classic AMQP queue with this many priorities; 1 is a plain queue")
 	flag.IntVar(&o.slowest, "slowest", 0, "with -rate, list this many of the slowest sends with their wall-clock times")
 	flag.IntVar(&o.heapMB, "heap-mb", 128, "megabytes that this program may allocate between garbage collections, at least")
+	flag.BoolVar(&o.amqp1, "amqp1", false, "send and receive with AMQP 1.0")
 	flag.BoolVar(&o.share, "share", false, "consume a new Kafka topic through a share group")
 	flag.BoolVar(&o.wait, "wait", false, "print 'ready' after the setup, and start at an empty line on standard input")
 	flag.Func("pids", "comma-separated server `processes` whose CPU time is measured", o.addPids)
@@ -107,6 +108,8 @@ func (o *options) validate() {
 		fail("-share needs a Kafka URL")
 	case o.isKafka() && (o.mode != "publish" || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):
 		fail("a Kafka URL takes no -mode, -consumers or -keys, and at most one subscription")
+	case o.amqp1 && (!o.isAMQP() || o.mode != "publish" || o.priorities != 0):
+		fail("-amqp1 needs an AMQP URL, and takes no -mode or -priorities")
 	case o.priorities != 0 && (!o.isAMQP() || o.priorities < 0 || o.priorities > 256):
 		fail("-priorities needs an AMQP URL, and is at most 256")
 	case o.isAMQP() && (o.batch || o.topics > 1 || o.subscriptions > 1 || o.consumers > 1 || o.keys > 0):

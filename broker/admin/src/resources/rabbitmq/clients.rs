@@ -26,7 +26,12 @@ pub(super) fn routes() -> Vec<Route> {
         route(GET, "{list:consumers}/{vhost}", "List the consumers of a virtual host", list),
         route(GET, "{list:connections|channels}/{name}", "Get a connection or a channel", list),
         route(GET, "{list:connections}/username/{user}", "List the connections of a user", list),
-        route(GET, "connections/{connection}/{list:channels}", "List the channels of a connection", list),
+        route(
+            GET,
+            "connections/{connection}/{list:channels|sessions}",
+            "List the channels or sessions of a connection",
+            list,
+        ),
         route(DELETE, "connections/{name}", "Close a connection", close),
         route(DELETE, "connections/username/{user}", "Close the connections of a user", close_of_user),
     ]
@@ -75,7 +80,7 @@ async fn list(rest: &Rest, req: &Request, _: &()) -> Answer {
     }
     let mut all = match req.param("list") {
         "connections" => connections,
-        "channels" => channels,
+        "channels" | "sessions" => channels,
         _ => consumers,
     };
     all.retain(|it| {

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 const PENDING_MAX: usize = 32 << 10;
 
 #[derive(Default)]
-pub(super) struct Confirms {
+pub(crate) struct Confirms {
     /// The receipts of each message, then `None`.
     pending: VecDeque<Option<PendingConfirm>>,
     /// Whether a copy of the first pending message was refused.
@@ -40,7 +40,7 @@ impl Confirms {
     }
 
     /// Ready when no message is pending.
-    pub(super) fn poll(&mut self, task: &mut Context<'_>, metrics: &Metrics) -> Poll<()> {
+    pub(crate) fn poll(&mut self, task: &mut Context<'_>, metrics: &Metrics) -> Poll<()> {
         while let Some(first) = self.pending.front_mut() {
             if let Some(receipt) = first {
                 // A queue that was deleted since then needs no copy.
@@ -68,10 +68,15 @@ impl Confirms {
     }
 
     /// Fails the connection after a refusal, because a publisher without confirms has no other way to learn of it.
-    pub(super) fn check(&mut self) -> Result<(), Exception> {
+    pub(crate) fn check(&mut self) -> Result<(), Exception> {
         self.unreported.take().map_or(Ok(()), |error| {
             Err(ReplyCode::ResourceError.with(format!("a message was not stored: {error}")))
         })
+    }
+
+    /// The runs of completed messages, for a client of AMQP 1.0.
+    pub(crate) fn take_completed(&mut self) -> impl Iterator<Item = (bool, u64)> {
+        self.completed.drain(..)
     }
 
     /// Confirms the completed messages if the client has asked for that. Returns whether all of them were stored.

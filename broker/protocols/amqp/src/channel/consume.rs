@@ -19,7 +19,7 @@ fn priority(arguments: Table<'_>) -> Result<i64, Exception> {
     priority.ok_or_else(|| Exception::precondition("invalid arg 'x-priority': expected an integer"))
 }
 
-fn stream_start(offset: Value<'_>, now_ms: u64) -> Option<Start> {
+pub(crate) fn stream_start(offset: Value<'_>, now_ms: u64) -> Option<Start> {
     Some(match (offset.tag, offset.integer(), offset.text()) {
         (b'T', Some(seconds), _) => Start::Time(u64::try_from(seconds).ok()?.saturating_mul(1000)),
         (_, Some(index), _) => Start::Index(index.try_into().unwrap_or(0)),

@@ -2,11 +2,12 @@
 
 use crate::access::Access;
 use crate::declarations;
-use crate::error::Exception;
+use crate::declarations::check_level;
+use crate::error::{Exception, ReplyCode};
 use crate::metrics::Metrics;
 use crate::presence::Connection;
 use crate::publishing::SizeLimit;
-use crate::queue::{Inbox, QueueHandle, Stats};
+use crate::queue::{DeleteIf, Inbox, QueueHandle, Stats};
 use crate::topology::{Owner, Queue, QueueEntry, Request, Topology, plan};
 use crate::vhost::{Vhost, Vhosts};
 use crate::wire::Arguments;
@@ -22,7 +23,10 @@ use std::sync::Arc;
 
 /// The bytes of a connection's incomplete and uncommitted messages, beyond one of the largest size.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
+/// For AMQP 1.0 it counts all links.
 const CONSUMERS_MAX: u64 = 4096;
+/// The unwritten bytes from which deliveries wait.
+pub(crate) const OUTPUT_FULL: usize = 256 << 10;
 
 /// The behaviour that depends on the client's library.
 #[derive(Clone, Copy, Default)]
@@ -43,11 +47,11 @@ pub(crate) struct Context<'a> {
     /// Receives the deliveries of all consumers.
     pub(crate) inbox: Inbox,
     pub(crate) quirks: Quirks,
-    pub(super) owner: Owner,
-    pub(super) buffered: Budget,
+    pub(crate) owner: Owner,
+    pub(crate) buffered: Budget,
     /// Only counts the large incomplete messages, for the broker's receive budget.
     pub(crate) incomplete: Budget,
-    pub(super) consumers: Budget,
+    pub(crate) consumers: Budget,
     pub(crate) size_limit: SizeLimit,
     pub(crate) listed: &'a Connection,
     /// No unacknowledged message times out earlier.
@@ -93,19 +97,19 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub(super) async fn read<T>(
+    pub(crate) async fn read<T>(
         &mut self,
         read: impl FnOnce(&Topology) -> Result<T, Exception>,
     ) -> Result<T, Exception> {
         self.writer.call(self.vhost.topology.read(read)).await
     }
 
-    pub(super) fn handle(&self, entry: &QueueEntry) -> QueueHandle {
+    pub(crate) fn handle(&self, entry: &QueueEntry) -> QueueHandle {
         self.vhost.handle(entry).for_client(self.owner.connection)
     }
 
     /// Finds a queue that this connection may use for an operation.
-    pub(super) async fn queue(
+    pub(crate) async fn queue(
         &mut self,
         name: &str,
         operation: TopicOperation,
@@ -129,15 +133,16 @@ impl<'a> Context<'a> {
         self.access.check_change(request).map(|()| true)
     }
 
-    pub(super) async fn change(&mut self, request: Request) -> Result<(), Exception> {
+    pub(crate) async fn change(&mut self, request: Request) -> Result<(), Exception> {
         if self.may_change(&request).await? {
+            check_level(self.core, &request).await?;
             self.writer.call(self.vhost.topology.request(request)).await?;
         }
         Ok(())
     }
 
     /// Gives the queue a new id, which is used unless the queue exists.
-    pub(super) async fn declare(&mut self, mut queue: Queue) -> Result<(Arc<QueueEntry>, Stats), Exception> {
+    pub(crate) async fn declare(&mut self, mut queue: Queue) -> Result<(Arc<QueueEntry>, Stats), Exception> {
         queue.id = Rng::from_system().next_u64();
         queue.home = self.vhost.home().id();
         if !self.may_change(&Request::DeclareQueue(queue.clone())).await? {
@@ -147,13 +152,33 @@ impl<'a> Context<'a> {
         self.writer.call(self.vhost.declare(&queue, self.owner.connection)).await
     }
 
-    pub(super) async fn declare_passively(
+    pub(crate) async fn declare_passively(
         &mut self,
         name: &str,
     ) -> Result<(Arc<QueueEntry>, Stats), Exception> {
         let entry = self.queue(name, TopicOperation::Lookup).await?;
         let stats = self.writer.call(self.handle(&entry).touch()).await?;
         Ok((entry, stats))
+    }
+
+    /// Returns the number of the queue's messages. It succeeds if the queue does not exist.
+    pub(crate) async fn delete_queue(&mut self, name: &str, condition: DeleteIf) -> Result<u64, Exception> {
+        if !name.is_empty() {
+            self.access.check_deletion(name)?;
+        }
+        match self.queue(name, TopicOperation::Lookup).await {
+            Ok(entry) => self.writer.call(self.vhost.delete(&entry, condition, self.owner.connection)).await,
+            Err(exception) if exception.code == ReplyCode::NotFound => Ok(0),
+            Err(exception) => Err(exception),
+        }
+    }
+
+    /// Fails if a queue that exists is exclusive to another connection, or may not be seen.
+    pub(crate) async fn check_not_locked(&mut self, name: &str) -> Result<(), Exception> {
+        match self.queue(name, TopicOperation::Lookup).await {
+            Err(exception) if exception.code != ReplyCode::NotFound => Err(exception),
+            _ => Ok(()),
+        }
     }
 
     /// Deletes the exclusive queues, so that the client's next connection can declare them again.

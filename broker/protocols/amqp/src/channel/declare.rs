@@ -86,11 +86,6 @@ fn new_exchange(declare: &exchange::Declare) -> Result<Exchange, Exception> {
     declarations::new_exchange(declare.kind.as_str(), given)
 }
 
-/// Deleting and unbinding succeed if the queue does not exist.
-fn if_found<T>(result: Result<T, Exception>) -> Result<Option<T>, Exception> {
-    result.map(Some).or_else(|error| if error.code == ReplyCode::NotFound { Ok(None) } else { Err(error) })
-}
-
 pub(super) async fn queue_method(
     cx: &mut Context<'_>,
     last: &mut LastQueue,
@@ -129,7 +124,7 @@ pub(super) async fn queue_method(
             (it.nowait, BindOk(queue::BindOk {}))
         }
         Unbind(it) => {
-            if_found(cx.queue(last.resolve(&it.queue), Lookup).await)?;
+            cx.check_not_locked(last.resolve(&it.queue)).await?;
             let to = Destination::Queue(last.resolve(&it.queue).to_owned());
             let key =
                 if it.queue.is_empty() { last.resolve(&it.routing_key) } else { it.routing_key.as_str() };
@@ -144,15 +139,7 @@ pub(super) async fn queue_method(
         }
         Delete(it) => {
             let condition = DeleteIf { unused: it.if_unused, empty: it.if_empty };
-            if !last.resolve(&it.queue).is_empty() {
-                cx.access.check_deletion(last.resolve(&it.queue))?;
-            }
-            let message_count = match if_found(cx.queue(last.resolve(&it.queue), Lookup).await)? {
-                Some(entry) => {
-                    count(cx.writer.call(cx.vhost.delete(&entry, condition, cx.owner.connection)).await?)
-                }
-                None => 0,
-            };
+            let message_count = count(cx.delete_queue(last.resolve(&it.queue), condition).await?);
             (it.nowait, DeleteOk(queue::DeleteOk { message_count }))
         }
         _ => return Err(unexpected()),

@@ -15,14 +15,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The most unacknowledged messages of a channel, even without a prefetch limit.
-pub(super) const UNACKED_MAX: usize = 1 << 17;
+pub(crate) const UNACKED_MAX: usize = 1 << 17;
 /// The messages that may be on their way to a consumer without a prefetch limit.
 const WINDOW: usize = 1024;
 const DELIVERY_COUNT: &str = "x-delivery-count";
 pub(super) const STREAM_OFFSET: &str = "x-stream-offset";
 
 /// The key of a consumer in the connection's inbox. `id` is unique within the connection.
-pub(super) fn consumer_key(channel: u16, id: u64) -> u64 {
+pub(crate) fn consumer_key(channel: u16, id: u64) -> u64 {
     id << 16 | u64::from(channel)
 }
 
@@ -108,15 +108,22 @@ pub(super) struct Deliveries {
 }
 
 impl Drop for Deliveries {
-    /// A message that crashes its consumer is the oldest one that it holds. The others must not exceed a delivery limit.
     fn drop(&mut self) {
         // The messages must not be delivered to this channel again.
         self.consumers.clear();
-        let mut consumers = BTreeSet::new();
-        for Unacked { token, consumer, .. } in std::mem::take(&mut self.unacked).into_values() {
-            if !consumers.insert(consumer) && self.can_interrupt {
-                token.settle(Outcome::Interrupted);
-            }
+        if self.can_interrupt {
+            requeue_held(std::mem::take(&mut self.unacked).into_values().map(|it| (it.consumer, it.token)));
+        }
+    }
+}
+
+/// Returns the messages of consumers that have left, oldest first. A message that crashes its consumer is the oldest one
+/// that it holds. The others must not exceed a delivery limit.
+pub(crate) fn requeue_held<C: Ord>(messages: impl Iterator<Item = (C, Token)>) {
+    let mut consumers = BTreeSet::new();
+    for (consumer, token) in messages {
+        if !consumers.insert(consumer) {
+            token.settle(Outcome::Interrupted);
         }
     }
 }
@@ -165,6 +172,7 @@ impl Deliveries {
     pub(super) fn receive(&mut self, cx: &mut Context<'_>, key: u64, event: Event) {
         match event {
             Event::Delivery(delivery) => self.deliver(cx, key, delivery),
+            Event::Drained => {}
             Event::Cancelled => {
                 if let Some(tag) = self.cancel(key).filter(|_| cx.quirks.announces_cancel) {
                     cx.writer.out.basic(

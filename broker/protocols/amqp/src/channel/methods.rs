@@ -40,7 +40,7 @@ impl Channel {
         Self {
             id,
             content: Content::default(),
-            publisher: Publisher::new(id),
+            publisher: Publisher::default(),
             deliveries: Deliveries::new(id),
             transaction: None,
             last_queue: LastQueue::default(),
@@ -74,9 +74,9 @@ impl Channel {
         };
         match (published, &mut self.transaction) {
             (None, _) => Ok(()),
-            (Some(message), None) => self.publisher.publish(cx, message).await,
+            (Some(message), None) => self.publisher.publish(cx, self.id, message).await,
             (Some(message), Some(open)) => {
-                self.publisher.route(cx, &message).await.map(|()| open.messages.push(message))
+                self.publisher.route(cx, &message.payload).await.map(|_| open.messages.push(message))
             }
         }
     }
@@ -100,7 +100,7 @@ impl Channel {
     /// Waits for the published messages, so that a client that closes in order finds them on any broker.
     pub(crate) async fn close(mut self: Box<Self>, cx: &mut Context<'_>) -> Result<(), Exception> {
         let had_confirms = self.publisher.confirms.last_tag.take().is_some();
-        self.publisher.flush(cx).await?;
+        self.publisher.flush(cx, self.id).await?;
         if had_confirms { Ok(()) } else { self.publisher.confirms.check() }
     }
 
@@ -135,7 +135,7 @@ impl Channel {
                 if self.transaction.is_some() {
                     return Err(Exception::precondition("cannot switch from tx to confirm mode"));
                 }
-                self.publisher.flush(cx).await?;
+                self.publisher.flush(cx, self.id).await?;
                 self.publisher.confirms.check()?;
                 self.publisher.confirms.last_tag.get_or_insert(0);
                 Ok((!select.nowait)
@@ -235,14 +235,14 @@ impl Channel {
             }
             (Method::Select(_), transaction) => {
                 transaction.get_or_insert_default();
-                self.publisher.flush(cx).await.map(|_| Method::SelectOk(tx::SelectOk {}))
+                self.publisher.flush(cx, self.id).await.map(|_| Method::SelectOk(tx::SelectOk {}))
             }
             (Method::Commit(_), Some(open)) => {
                 let Transaction { messages, outcomes, .. } = std::mem::take(open);
                 for message in messages {
-                    self.publisher.publish(cx, message).await?;
+                    self.publisher.publish(cx, self.id, message).await?;
                 }
-                if !self.publisher.flush(cx).await? {
+                if !self.publisher.flush(cx, self.id).await? {
                     return Err(Exception::precondition("partial tx completion: a queue refused a message"));
                 }
                 outcomes

@@ -1,4 +1,4 @@
-//! An open channel.
+//! An open channel. The sessions of AMQP 1.0 use its `context` and its `publisher` too.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -17,6 +17,8 @@ mod deliveries;
 mod methods;
 mod publisher;
 
-pub(crate) use context::{Context, Quirks};
-pub(crate) use deliveries::channel_of;
+pub(crate) use consume::stream_start;
+pub(crate) use context::{Context, OUTPUT_FULL, Quirks};
+pub(crate) use deliveries::{UNACKED_MAX, channel_of, consumer_key, requeue_held};
 pub(crate) use methods::Channel;
+pub(crate) use publisher::Publisher;

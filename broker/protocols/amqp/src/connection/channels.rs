@@ -1,15 +1,14 @@
 //! Opens and closes the channels of a connection, and passes frames and deliveries to them.
 
-use crate::channel::{Channel, Context, channel_of};
+use crate::channel::{Channel, Context, OUTPUT_FULL, channel_of};
 use crate::error::{Exception, ReplyCode};
-use crate::wire::Payload;
-use amq_protocol::protocol::AMQPClass;
+use crate::login::Login;
+use crate::wire::{Frame, Payload};
 use amq_protocol::protocol::channel::{AMQPMethod, CloseOk, OpenOk};
+use amq_protocol::protocol::{AMQPClass, connection};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::task::Poll;
-
-/// The unwritten bytes from which deliveries stay in the inbox.
-pub(super) const OUTPUT_FULL: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Channels {
@@ -26,12 +25,38 @@ impl Channels {
         Self { channel_max, ..Self::default() }
     }
 
+    /// Breaks when the client has closed the connection.
     pub(super) async fn handle(
         &mut self,
         cx: &mut Context<'_>,
-        id: u16,
-        payload: Payload<'_>,
-    ) -> Result<(), Exception> {
+        login: &mut Login,
+        frame: &Frame<'_>,
+    ) -> Result<ControlFlow<()>, Exception> {
+        use connection::AMQPMethod as Method;
+        match (frame.channel, frame.decode()?) {
+            (0, Payload::Heartbeat) => {}
+            (0, Payload::Method(AMQPClass::Connection(Method::Close(_)))) => {
+                Box::pin(self.close_all(cx)).await?;
+                Box::pin(cx.close()).await;
+                cx.writer.out.connection(Method::CloseOk(connection::CloseOk {}));
+                return Ok(ControlFlow::Break(()));
+            }
+            (0, Payload::Method(AMQPClass::Connection(Method::UpdateSecret(update)))) => {
+                Box::pin(login.update_secret(update.new_secret.as_bytes())).await?;
+                cx.writer.out.connection(Method::UpdateSecretOk(connection::UpdateSecretOk {}));
+            }
+            (0, _) => return Err(ReplyCode::CommandInvalid.with("unexpected frame on channel 0")),
+            (id, payload) => match self.pass(cx, id, payload).await {
+                Err(exception) if !exception.closes_connection() => {
+                    self.fail(cx, id, &exception, frame.method_id())
+                }
+                result => result?,
+            },
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    async fn pass(&mut self, cx: &mut Context<'_>, id: u16, payload: Payload<'_>) -> Result<(), Exception> {
         match payload {
             Payload::Method(AMQPClass::Channel(AMQPMethod::Open(_))) => {
                 if id > self.channel_max {
@@ -65,7 +90,7 @@ impl Channels {
     }
 
     /// Closes a channel with an exception.
-    pub(super) fn fail(&mut self, cx: &mut Context<'_>, id: u16, exception: &Exception, method: (u16, u16)) {
+    fn fail(&mut self, cx: &mut Context<'_>, id: u16, exception: &Exception, method: (u16, u16)) {
         tracing::debug!(channel = id, ?exception, "closing an AMQP channel");
         cx.metrics.exceptions.inc();
         self.open.remove(&id);
@@ -73,7 +98,7 @@ impl Channels {
         cx.writer.out.channel(id, exception.in_vhost(&cx.listed.virtual_host).channel_close(method));
     }
 
-    pub(super) async fn close_all(&mut self, cx: &mut Context<'_>) -> Result<(), Exception> {
+    async fn close_all(&mut self, cx: &mut Context<'_>) -> Result<(), Exception> {
         while let Some((_, channel)) = self.open.pop_first() {
             channel.close(cx).await?;
         }

@@ -1,10 +1,12 @@
 //! Negotiates a connection, from the protocol header to `connection.open`.
 
-use super::login::Login;
+use super::open;
 use super::reader::Reader;
 use crate::channel::Quirks;
+use crate::encoding::{PLAIN_HEADER, SASL_HEADER};
 use crate::error::{Exception, ReplyCode};
-use crate::presence::Terms;
+use crate::login::Login;
+use crate::presence::{CHANNEL_MAX, Terms, Version};
 use crate::wire::{Arguments, FRAME_MAX, FRAME_MIN, PROTOCOL_HEADER};
 use crate::writer::Writer;
 use amq_protocol::protocol::connection::{AMQPMethod, Start, Tune, TuneOk};
@@ -16,7 +18,6 @@ use std::time::Duration;
 
 /// The largest frame before authentication. It has room for a long token.
 pub(super) const LOGIN_FRAME_MAX: usize = 16 << 10;
-const CHANNEL_MAX: u16 = 2047;
 const CAPABILITIES: [&str; 9] = [
     "authentication_failure_close",
     "basic.nack",
@@ -79,7 +80,7 @@ fn limits(tune: &TuneOk) -> Result<(usize, u16), Exception> {
     Ok((frame_max, channel_max))
 }
 
-/// Returns `None` if the client speaks another protocol. The supported header is then queued as the answer.
+/// Returns `None` if the client speaks another protocol, or if SASL of AMQP 1.0 refuses it. The answer is then queued.
 pub(super) async fn negotiate(
     core: &Arc<Core>,
     reader: &mut Reader,
@@ -87,15 +88,37 @@ pub(super) async fn negotiate(
     certificate: Option<PeerCertificate>,
     address: &str,
 ) -> Result<Option<Negotiated>, Exception> {
-    let expected =
-        |method: &str| Err(ReplyCode::CommandInvalid.with(format!("expected connection.{method}")));
-    while reader.input.bytes.len() < PROTOCOL_HEADER.len() {
-        reader.fill().await?;
+    let header = reader.protocol_header().await?;
+    if header == *PROTOCOL_HEADER {
+        return negotiate_0_9_1(core, reader, writer, certificate, address).await.map(Some);
     }
-    if reader.input.bytes.split_to(PROTOCOL_HEADER.len()) != PROTOCOL_HEADER[..] {
-        writer.out.bytes.tail().extend_from_slice(PROTOCOL_HEADER);
+    if header != *SASL_HEADER && header != *PLAIN_HEADER {
+        let wants_1_0 = header.starts_with(b"AMQP") && header[5..] == SASL_HEADER[5..];
+        writer.out.bytes.tail().extend_from_slice(if wants_1_0 { SASL_HEADER } else { PROTOCOL_HEADER });
         return Ok(None);
     }
+    writer.version = Version::V1_0;
+    let authenticated =
+        open::authenticate(core, reader, writer, header == *SASL_HEADER, certificate, address);
+    let Some((login, mechanism)) = authenticated.await? else { return Ok(None) };
+    let (virtual_host, terms) = open::negotiate(core, reader, writer).await?;
+    Ok(Some(Negotiated {
+        login,
+        virtual_host,
+        terms: Terms { mechanism, ..terms },
+        quirks: Quirks::default(),
+    }))
+}
+
+async fn negotiate_0_9_1(
+    core: &Arc<Core>,
+    reader: &mut Reader,
+    writer: &mut Writer,
+    certificate: Option<PeerCertificate>,
+    address: &str,
+) -> Result<Negotiated, Exception> {
+    let expected =
+        |method: &str| Err(ReplyCode::CommandInvalid.with(format!("expected connection.{method}")));
     writer.out.connection(AMQPMethod::Start(start(core, certificate.is_some())));
     writer.flush().await?;
     let Some(AMQPMethod::StartOk(mut hello)) = reader.next_method().await? else {
@@ -124,14 +147,12 @@ pub(super) async fn negotiate(
     }
     let Some(AMQPMethod::Open(open)) = reader.next_method().await? else { return expected("open") };
     let terms = Terms {
-        address: address.to_owned(),
         mechanism: hello.mechanism.into(),
         client_properties,
-        connected_ms: core.clock().wall_ms(),
         channel_max,
         frame_max,
         heartbeat,
         ..Terms::default()
     };
-    Ok(Some(Negotiated { login, virtual_host: open.virtual_host.into(), terms, quirks }))
+    Ok(Negotiated { login, virtual_host: open.virtual_host.into(), terms, quirks })
 }

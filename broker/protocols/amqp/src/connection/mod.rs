@@ -3,13 +3,13 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `reader` | the input buffer |
-//! | `handshake`, `login` | from the protocol header to `connection.open`; SASL and the expiry of credentials |
+//! | `handshake`, `open` | from the protocol header to `connection.open`; the same for AMQP 1.0 |
 //! | `serve` | the event loop |
 //! | `channels` | passes frames and deliveries to their channels |
 
 mod channels;
 mod handshake;
-mod login;
+mod open;
 mod reader;
 mod serve;
 

@@ -39,6 +39,15 @@ impl Reader {
         }
     }
 
+    pub(super) async fn protocol_header(&mut self) -> Result<[u8; 8], Exception> {
+        let mut header = [0; 8];
+        while self.input.bytes.len() < header.len() {
+            self.fill().await?;
+        }
+        self.input.bytes.copy_to_slice(&mut header);
+        Ok(header)
+    }
+
     /// The next method of the class `connection`, or `None` for any other frame but a heartbeat.
     pub(super) async fn next_method(&mut self) -> Result<Option<AMQPMethod>, Exception> {
         loop {

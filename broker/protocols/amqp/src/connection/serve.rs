@@ -1,25 +1,28 @@
 //! Admits a client to its virtual host, and runs its event loop.
 
-use super::channels::{Channels, OUTPUT_FULL};
+use super::channels::Channels;
 use super::handshake::{LOGIN_FRAME_MAX, Negotiated, negotiate};
-use super::login::Login;
+use super::open;
 use super::reader::Reader;
 use crate::access::Access;
-use crate::channel::{Channel, Context};
+use crate::channel::{Channel, Context, OUTPUT_FULL};
+use crate::encoding;
 use crate::error::{Exception, ReplyCode};
+use crate::login::Login;
 use crate::names::{namespace_of, root};
-use crate::presence::{self, Terms};
+use crate::presence::{self, Terms, Version};
+use crate::session::Sessions;
 use crate::vhost::Vhosts;
-use crate::wire::{Frame, Payload};
+use crate::wire::Frame;
 use crate::writer::{Writer, disconnected, ticks};
-use amq_protocol::protocol::AMQPClass;
-use amq_protocol::protocol::connection::{AMQPMethod, CloseOk, OpenOk, UpdateSecretOk};
+use amq_protocol::protocol::connection::{AMQPMethod, OpenOk};
 use bytes::Buf as _;
 use futures::future::BoxFuture;
 use geminga_broker_gateway::Core;
 use geminga_broker_rules::Client;
 use geminga_common::clock::Mono;
 use geminga_common::connections::ConnectionPermit;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metrics::Counted;
 use geminga_common::names::NamespaceName;
 use geminga_common::tls::Stream;
@@ -53,6 +56,7 @@ pub(crate) async fn serve(
     let mut reader = Reader::new(meter.clone().wrap(read_half), LOGIN_FRAME_MAX, partial);
     let mut writer = Writer::new(meter.clone().wrap(write_half), core.storage_timer());
     let mut method = (0, 0);
+    let mut is_open = false;
     let served: BoxFuture<'_, Result<(), Exception>> = Box::pin(async {
         let handshake = timeout(
             core.config().handshake_timeout(),
@@ -63,27 +67,44 @@ pub(crate) async fn serve(
         else {
             return Ok(());
         };
+        let version = writer.version;
         let admitted = admit(core, &login, &virtual_host, default_namespace, address).await;
-        let (namespace, access, _quota) = admitted.map_err(|error| ReplyCode::NotAllowed.with(error.text))?;
+        let (namespace, access, _quota) = admitted.map_err(|error| match (version, error.code) {
+            (Version::V1_0, ReplyCode::AccessRefused) => error,
+            _ => ReplyCode::NotAllowed.with(error.text),
+        })?;
+        let receiver = match version {
+            Version::V0_9_1 => {
+                writer.out.connection(AMQPMethod::OpenOk(OpenOk {}));
+                Receiver::Channels(Channels::new(terms.channel_max))
+            }
+            Version::V1_0 => {
+                core.require_level(Level::AMQP_SECTIONS, "AMQP 1.0").await?;
+                open::send_open(core, &mut writer, Some(&terms));
+                Receiver::Sessions(Sessions::new(terms.channel_max))
+            }
+        };
+        is_open = true;
         permit.set_active();
-        writer.out.connection(AMQPMethod::OpenOk(OpenOk {}));
         let vhost = vhosts.open(&namespace);
         let principal = login.watched.session().principal().clone();
-        let terms = Terms { user: access.user_id().to_owned(), is_tls, ..terms };
+        let user = access.user_id().to_owned();
+        let connected_ms = core.clock().wall_ms();
+        let terms = Terms { version, address: address.to_owned(), user, is_tls, connected_ms, ..terms };
         let listed = Arc::new(presence::Connection {
             namespace,
             virtual_host,
             principal,
             terms,
             parts: Default::default(),
+            links: Default::default(),
             closed: Default::default(),
         });
         listed.describe(permit.connection());
         let _listed = vhosts.connections.insert(core.next_id(), listed.clone());
         let mut cx = Context::new(vhosts, &vhost, &mut writer, access, &listed);
         cx.quirks = quirks;
-        let mut connection =
-            Connection { channels: Channels::new(listed.terms.channel_max), cx, login, method: &mut method };
+        let mut connection = Connection { receiver, cx, login, method: &mut method };
         Box::pin(connection.run(&mut reader, listed.terms.heartbeat)).await
     });
     let exception = served.await.err();
@@ -95,9 +116,16 @@ pub(crate) async fn serve(
         if let Some(exception) = exception {
             tracing::debug!(address, ?exception, "closing an AMQP connection");
             vhosts.metrics.exceptions.inc();
-            writer.out.connection(exception.connection_close(method));
-            writer.flush().await?;
-            while !matches!(reader.next_method().await, Err(_) | Ok(Some(AMQPMethod::CloseOk(_)))) {}
+            if writer.version == Version::V1_0 {
+                if !is_open {
+                    open::send_open(core, &mut writer, None);
+                }
+                open::close(&mut reader, &mut writer, exception).await?;
+            } else {
+                writer.out.connection(exception.connection_close(method));
+                writer.flush().await?;
+                while !matches!(reader.next_method().await, Err(_) | Ok(Some(AMQPMethod::CloseOk(_)))) {}
+            }
         }
         // Closing a socket with unread input would reset it, and the client might lose the last frames.
         writer.flush().await?;
@@ -132,8 +160,14 @@ async fn admit(
     Ok((namespace, access, quota))
 }
 
+/// What the frames of a connection go to.
+enum Receiver {
+    Channels(Channels),
+    Sessions(Sessions),
+}
+
 struct Connection<'a> {
-    channels: Channels,
+    receiver: Receiver,
     cx: Context<'a>,
     login: Login,
     /// Receives the class and method that caused a connection exception.
@@ -152,12 +186,11 @@ impl Connection<'_> {
         let mut closed = pin!(listed.closed.wait());
         loop {
             while self.cx.writer.out.bytes.len() < output_max
-                && let Some(frame) = Frame::first(&reader.input.bytes, reader.frame_max)?
+                && let Some(flow) = self.next_frame(reader).await?
             {
-                if self.frame(&frame).await.inspect_err(|_| *self.method = frame.method_id())?.is_break() {
+                if flow.is_break() {
                     return Ok(());
                 }
-                reader.input.bytes.advance(frame.size());
             }
             // A frame may have waited for long, and no delivery may follow a revocation.
             if self.login.watched.take_change() {
@@ -168,7 +201,10 @@ impl Connection<'_> {
             let timeout_at = self.cx.timeout_at;
             let timed_out = async { sleep(timeout_at.saturating_sub(clock.mono())).await };
             let write = poll_fn(|task| {
-                self.channels.poll_queues(&mut self.cx, task)?;
+                match &mut self.receiver {
+                    Receiver::Channels(channels) => channels.poll_queues(&mut self.cx, task)?,
+                    Receiver::Sessions(sessions) => sessions.poll_queues(&mut self.cx, task),
+                }
                 pin!(self.cx.writer.step()).poll(task)
             });
             tokio::select! {
@@ -181,7 +217,9 @@ impl Connection<'_> {
                 () = self.login.watched.changed() => self.check_access().await?,
                 () = timed_out, if timeout_at != Mono::MAX => {
                     self.cx.timeout_at = Mono::MAX;
-                    self.channels.check_each(&mut self.cx, Channel::check_timeouts);
+                    if let Receiver::Channels(channels) = &mut self.receiver {
+                        channels.check_each(&mut self.cx, Channel::check_timeouts);
+                    }
                 }
                 reason = &mut closed => return Err(ReplyCode::ConnectionForced.with(reason)),
                 () = &mut ended => return Err(Exception::unavailable()),
@@ -195,32 +233,28 @@ impl Connection<'_> {
     async fn check_access(&mut self) -> Result<(), Exception> {
         self.login.check().await?;
         self.cx.access.refresh().map_err(|error| ReplyCode::ConnectionForced.with(error.text))?;
-        self.channels.check_each(&mut self.cx, Channel::check_access);
+        match &mut self.receiver {
+            Receiver::Channels(channels) => channels.check_each(&mut self.cx, Channel::check_access),
+            Receiver::Sessions(sessions) => sessions.check_access(&mut self.cx),
+        }
         Ok(())
     }
 
-    async fn frame(&mut self, frame: &Frame<'_>) -> Result<ControlFlow<()>, Exception> {
-        let cx = &mut self.cx;
-        match (frame.channel, frame.decode()?) {
-            (0, Payload::Heartbeat) => {}
-            (0, Payload::Method(AMQPClass::Connection(AMQPMethod::Close(_)))) => {
-                Box::pin(self.channels.close_all(cx)).await?;
-                Box::pin(cx.close()).await;
-                cx.writer.out.connection(AMQPMethod::CloseOk(CloseOk {}));
-                return Ok(ControlFlow::Break(()));
+    /// Handles the first frame of the input. `None` if it is incomplete.
+    async fn next_frame(&mut self, reader: &mut Reader) -> Result<Option<ControlFlow<()>>, Exception> {
+        let input = &reader.input.bytes;
+        let (flow, size) = match &mut self.receiver {
+            Receiver::Channels(channels) => {
+                let Some(frame) = Frame::first(input, reader.frame_max)? else { return Ok(None) };
+                let handled = channels.handle(&mut self.cx, &mut self.login, &frame).await;
+                (handled.inspect_err(|_| *self.method = frame.method_id())?, frame.size())
             }
-            (0, Payload::Method(AMQPClass::Connection(AMQPMethod::UpdateSecret(update)))) => {
-                Box::pin(self.login.update_secret(update.new_secret.as_bytes())).await?;
-                cx.writer.out.connection(AMQPMethod::UpdateSecretOk(UpdateSecretOk {}));
+            Receiver::Sessions(sessions) => {
+                let Some(frame) = encoding::Frame::first(input, reader.frame_max)? else { return Ok(None) };
+                (sessions.handle(&mut self.cx, &mut self.login, &frame).await?, frame.size)
             }
-            (0, _) => return Err(ReplyCode::CommandInvalid.with("unexpected frame on channel 0")),
-            (id, payload) => match self.channels.handle(cx, id, payload).await {
-                Err(exception) if !exception.closes_connection() => {
-                    self.channels.fail(cx, id, &exception, frame.method_id())
-                }
-                result => result?,
-            },
-        }
-        Ok(ControlFlow::Continue(()))
+        };
+        reader.input.bytes.advance(size);
+        Ok(Some(flow))
     }
 }

@@ -64,6 +64,7 @@ impl Death<'_> {
             exchange: self.exchange,
             routing_key: self.routing_key.unwrap_or(message.routing_key),
             bcc: message.bcc.filter(|_| self.routing_key.is_none()),
+            sections: message.sections,
             properties: &properties.encode(),
             body: message.body,
         };

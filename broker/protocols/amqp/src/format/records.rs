@@ -1,6 +1,7 @@
 //! Converts messages to and from the records that all protocols share.
 
 use crate::entry::Message;
+use crate::sections;
 use crate::wire::{FRAME_MAX, Properties, Property, Value};
 use geminga_broker_rules::format::Record;
 use std::borrow::Cow;
@@ -14,7 +15,11 @@ const PERSISTENT: u8 = 2;
 
 /// With `is_exact`, [`put_record`] restores the message with the types of its headers.
 pub(super) fn to_record(message: &Message<'_>, is_exact: bool, visit: &mut dyn FnMut(&Record<'_>)) {
-    let properties = message.parsed_properties();
+    let mut properties = message.parsed_properties();
+    let plain_body = sections::plain_body(message).filter(|_| !is_exact);
+    if plain_body.is_some() {
+        properties.set(Property::Type, None);
+    }
     let table = properties.headers().iter();
     let mut headers: Vec<_> =
         table.map(|(name, value)| (String::from_utf8_lossy(name), value.untyped())).collect();
@@ -37,7 +42,7 @@ pub(super) fn to_record(message: &Message<'_>, is_exact: bool, visit: &mut dyn F
     visit(&Record {
         nth: message.nth,
         key: Some(message.routing_key.as_bytes()).filter(|key| !key.is_empty()),
-        value: Some(message.body),
+        value: plain_body.or(Some(message.body)),
         headers: &headers.iter().map(|(name, value)| (&**name, value.as_deref())).collect::<Vec<_>>(),
         time_ms: properties.timestamp_ms().or(Some(message.arrival_ms)),
     });
@@ -64,7 +69,9 @@ pub(super) fn put_record(record: &Record<'_>, arrival_ms: u64, out: &mut Vec<u8>
     if let Some(head) =
         record.headers.iter().find(|(name, _)| *name == HEAD).and_then(|(_, head)| parse_head((*head)?))
     {
-        return Message { nth: record.nth, body: record.value.unwrap_or_default(), ..head }.put(out);
+        let body = record.value.unwrap_or_default();
+        let sections = head.sections.filter(|stored| sections::is_harmless(stored, body));
+        return Message { nth: record.nth, sections, body, ..head }.put(out);
     }
     let mut properties = Properties::default();
     let mut headers = Vec::new();
@@ -103,6 +110,7 @@ pub(super) fn put_record(record: &Record<'_>, arrival_ms: u64, out: &mut Vec<u8>
         exchange,
         routing_key,
         bcc: None,
+        sections: None,
         properties,
         body,
     }

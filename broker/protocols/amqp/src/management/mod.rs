@@ -23,6 +23,7 @@ pub use policies::Policies;
 pub use queues::Queues;
 
 use crate::access::Access;
+use crate::declarations::check_level;
 use crate::declarations::limited;
 use crate::error::{Exception, ReplyCode};
 use crate::names::{home_tenant, namespace_of, own_root, root};
@@ -200,6 +201,7 @@ impl Management {
     /// Returns whether anything has changed.
     async fn change(&self, request: Request) -> Result<bool> {
         self.access.check_change(&request)?;
+        check_level(&self.core, &request).await?;
         let is_new = !self.read(|topology| plan(topology, &request)).await?.is_empty();
         call(&self.core, self.vhost.topology.request(request)).await.map(|()| is_new)
     }

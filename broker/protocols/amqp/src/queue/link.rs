@@ -36,6 +36,16 @@ pub(crate) enum Command {
     Settle(u64, Outcome),
     /// Publishes a message that the storage quota does not refuse. It needs cluster level 8.
     Move(u64),
+    /// Takes back a consumer's credit: at once, or when no message is left for it. It needs cluster level 8.
+    Drain {
+        consumer: u64,
+        at_once: bool,
+    },
+    /// Precedes the settlement of a delivery. The body has annotations for its message. It needs cluster level 8.
+    Amend {
+        index: u64,
+        has_failed: bool,
+    },
 }
 
 impl Command {
@@ -44,11 +54,13 @@ impl Command {
     }
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Delivered {
     pub(crate) index: u64,
     pub(crate) redelivered: bool,
     pub(crate) count: u32,
+    #[serde(default)]
+    pub(crate) released: u32,
 }
 
 pub(crate) type Answer = Result<(Stats, Option<Delivered>), QueueError>;
@@ -60,6 +72,8 @@ pub(crate) enum Notice {
     Deliver(u64, Delivered),
     /// The last notice of a link.
     Closed(QueueError),
+    /// Answers [`Command::Drain`], after the consumer's last delivery.
+    Drained(u64),
 }
 
 /// Opens a link.

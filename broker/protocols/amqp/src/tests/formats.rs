@@ -26,6 +26,7 @@ fn an_entry_matches_its_golden_bytes() {
         exchange: "e",
         routing_key: "k",
         bcc: None,
+        sections: None,
         properties: &[0, 0],
         body: b"hi",
     };

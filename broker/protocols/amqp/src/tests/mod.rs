@@ -2,4 +2,5 @@
 
 mod access;
 mod formats;
+mod sections;
 mod topology;

@@ -5,6 +5,7 @@ use super::matching::{for_each_topic_match, headers_match};
 use super::rows::{Destination, ExchangeKind};
 use super::state::{ExchangeEntry, QueueEntry, Topology};
 use crate::wire::{Properties, Table, Value};
+use geminga_common::rng::Rng;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -33,8 +34,15 @@ pub(crate) struct Targets {
     pub(crate) queues: Vec<Arc<QueueEntry>>,
     /// The delayed exchanges that keep the message, and [`BRIDGE`] if it passes it on.
     pub(crate) exchanges: Vec<String>,
+    reused: Reused,
+}
+
+/// What matching keeps from one message to the next.
+#[derive(Default)]
+struct Reused {
     /// A buffer for the search among topic patterns.
     prefix: String,
+    rng: Option<Rng>,
 }
 
 impl Targets {
@@ -55,7 +63,7 @@ pub(crate) fn delay_ms(headers: Table<'_>) -> Option<u64> {
 pub(crate) fn route(topology: &Topology, exchange: &str, message: Routed<'_>, targets: &mut Targets) {
     let routing_key = message.routing_key;
     let headers = message.properties.headers();
-    let Targets { queues, exchanges, prefix } = targets;
+    let Targets { queues, exchanges, reused } = targets;
     exchanges.clear();
     let extra = ["CC", "BCC"].into_iter().filter_map(|name| headers.get(name));
     let extra = extra.flat_map(|keys| keys.items().take(EXTRA_KEYS_MAX)).filter_map(Value::text);
@@ -78,7 +86,7 @@ pub(crate) fn route(topology: &Topology, exchange: &str, message: Routed<'_>, ta
         exchanges.extend((name == BRIDGE && (message.is_bridged)()).then(|| name.to_owned()));
         let mut follow = |other| waiting.extend((other != exchange && seen.insert(other)).then_some(other));
         let mut alternate = entry.alternate.as_deref();
-        for_each_match(entry, keys(), message, prefix, |destination| {
+        for_each_match(entry, keys(), message, reused, |destination| {
             alternate = None;
             match destination {
                 Destination::Queue(name) => queues.extend(topology.queues.get(name).cloned()),
@@ -95,7 +103,7 @@ fn for_each_match<'a, 'k>(
     exchange: &'a ExchangeEntry,
     keys: impl Iterator<Item = &'k str>,
     message: Routed<'_>,
-    prefix: &mut String,
+    Reused { prefix, rng }: &mut Reused,
     mut visit: impl FnMut(&'a Destination),
 ) {
     let indexed = |key: &str| exchange.index.get(key).into_iter().flatten();
@@ -104,6 +112,11 @@ fn for_each_match<'a, 'k>(
             let hashed =
                 hashing::hashed(exchange.declared.arguments.table(), message.routing_key, message.properties);
             hashing::choose(exchange.bindings().map(Arc::as_ref), &hashed).into_iter().for_each(visit);
+        }
+        ExchangeKind::LocalRandom => {
+            let rng = rng.get_or_insert_with(Rng::from_system);
+            let chosen = exchange.bindings().max_by_key(|_| rng.next_u64());
+            chosen.map(|it| &it.destination).into_iter().for_each(visit);
         }
         ExchangeKind::Fanout | ExchangeKind::Delayed => {
             exchange.bindings().map(|it| &it.destination).for_each(visit)

@@ -32,11 +32,20 @@ pub(crate) enum ExchangeKind {
     ConsistentHash,
     /// Routes by the kind in its argument `x-delayed-type`.
     Delayed,
+    /// From level 8 on.
+    LocalRandom,
 }
 
 impl ExchangeKind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Direct, Self::Fanout, Self::Topic, Self::Headers, Self::ConsistentHash, Self::Delayed];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Direct,
+        Self::Fanout,
+        Self::Topic,
+        Self::Headers,
+        Self::ConsistentHash,
+        Self::Delayed,
+        Self::LocalRandom,
+    ];
 
     pub(crate) fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
@@ -50,6 +59,7 @@ impl ExchangeKind {
             Self::Headers => "headers",
             Self::ConsistentHash => "x-consistent-hash",
             Self::Delayed => "x-delayed-message",
+            Self::LocalRandom => "x-local-random",
         }
     }
 }

@@ -243,7 +243,7 @@ impl Topology {
         self.by_destination.get(&binding.destination).is_some_and(|set| set.contains(binding))
     }
 
-    pub(super) fn bindings_to(
+    pub(crate) fn bindings_to(
         &self,
         destination: &Destination,
     ) -> impl Iterator<Item = &Arc<Binding>> + use<'_> {

@@ -73,19 +73,25 @@ impl<'a> Properties<'a> {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = vec![0; 2];
+        let mut out = Vec::new();
+        self.put(&mut out);
+        out
+    }
+
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend([0; 2]);
         let mut flags = 0;
         for (property, _) in Property::ALL {
             let Some(value) = self.get(property) else { continue };
             flags |= property.flag();
             match property {
-                Property::Headers => put_long(&mut out, value),
+                Property::Headers => put_long(out, value),
                 Property::DeliveryMode | Property::Priority | Property::Timestamp => out.extend(value),
-                _ => put_short(&mut out, value),
+                _ => put_short(out, value),
             }
         }
-        out[..2].copy_from_slice(&flags.to_be_bytes());
-        out
+        out[start..start + 2].copy_from_slice(&flags.to_be_bytes());
     }
 
     pub(crate) fn get(&self, property: Property) -> Option<&'a [u8]> {

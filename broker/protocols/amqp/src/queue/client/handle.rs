@@ -202,7 +202,8 @@ impl QueueHandle {
         inbox: &Inbox,
         key: u64,
     ) -> Result<Consumer, QueueError> {
-        let attached = Attached { options, bytes: CONSUMER_BYTES, inbox: inbox.mailbox.clone(), key };
+        let attached =
+            Attached { options, bytes: CONSUMER_BYTES, inbox: inbox.mailbox.clone(), key, drain: None };
         let (id, answer) = self.start(Call::Consume(options, CONSUMER_BYTES), Some(attached));
         let consumer = Consumer { queue: self.clone(), id };
         answer.await.map(|_| consumer)
@@ -235,6 +236,16 @@ impl Consumer {
             consumer.options.credit = consumer.options.credit.saturating_add(messages);
             consumer.bytes += bytes;
             requests.send(Command::Credit { consumer: self.id, messages, bytes }.into());
+        });
+    }
+
+    /// Gives up the credit for messages: at once, or when none is left to deliver. Until [`Event::Drained`], add only
+    /// credit for bytes.
+    pub fn drain(&self, at_once: bool) {
+        self.queue.inner.channel.with(|state, requests| {
+            let Some(consumer) = state.consumers.get_mut(&self.id) else { return };
+            consumer.drain = Some(at_once);
+            requests.send(Command::Drain { consumer: self.id, at_once }.into());
         });
     }
 }

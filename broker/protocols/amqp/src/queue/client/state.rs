@@ -43,6 +43,11 @@ impl Token {
         self.fallback = Some(Outcome::Requeue);
     }
 
+    /// Call it before the settlement. `annotations` is an encoded map of AMQP 1.0 to add to the message, or empty.
+    pub fn amend(&self, has_failed: bool, annotations: Bytes) {
+        self.link.send(WithBody(Command::Amend { index: self.index, has_failed }, annotations));
+    }
+
     /// Ends the delivery.
     pub fn settle(mut self, outcome: Outcome) {
         self.fallback = None;
@@ -66,6 +71,8 @@ pub struct Delivery {
     pub redelivered: bool,
     /// How often it was requeued; 0 unless the queue has a delivery limit.
     pub count: u32,
+    /// How many of these requeues were no failures.
+    pub released: u32,
     /// Settles the delivery.
     pub token: Token,
 }
@@ -76,6 +83,8 @@ pub enum Event {
     Delivery(Delivery),
     /// The queue was deleted, or refused the consumer after a move.
     Cancelled,
+    /// The consumer's drain has ended, so it has no credit.
+    Drained,
 }
 
 pub(super) enum Pending {
@@ -97,6 +106,8 @@ pub(super) struct Attached {
     pub(super) bytes: i64,
     pub(super) inbox: Mailbox<(u64, Event)>,
     pub(super) key: u64,
+    /// Set during a drain, to whether it ends at once.
+    pub(super) drain: Option<bool>,
 }
 
 impl Attached {
@@ -203,6 +214,9 @@ impl Client for State {
         let is_new = |id: u64| requests.contains(id) || self.held.keys().any(|it| it.1 == id);
         for (id, it) in self.consumers.iter().filter(|(id, _)| !is_new(**id)) {
             requests.send(Command::Call(*id, Call::Consume(it.options, it.bytes)).into());
+            if let Some(at_once) = it.drain {
+                requests.send(Command::Drain { consumer: *id, at_once }.into());
+            }
         }
         // A new owner does not know that the queue has had a consumer.
         for (id, it) in requests.iter() {
@@ -237,10 +251,11 @@ impl Client for State {
     fn receive(&mut self, requests: &mut Requests<Self>, notice: WithBody<Notice>) -> Result<(), QueueError> {
         let WithBody(notice, payload) = notice;
         let link = requests.sender().ok_or(QueueError::Unavailable)?;
-        let deliver = |Delivered { index, redelivered, count }| Delivery {
+        let deliver = |Delivered { index, redelivered, count, released }| Delivery {
             payload,
             redelivered,
             count,
+            released,
             token: Token { link: link.clone(), index, fallback: Some(Outcome::Unsent) },
         };
         match notice {
@@ -270,6 +285,13 @@ impl Client for State {
                     consumer.continue_at(delivered.index + 1);
                     consumer.bytes -= delivery.payload.len() as i64;
                     consumer.inbox.put((consumer.key, Event::Delivery(delivery)));
+                }
+            }
+            Notice::Drained(id) => {
+                if let Some(consumer) = self.consumers.get_mut(&id) {
+                    consumer.options.credit = 0;
+                    consumer.drain = None;
+                    consumer.inbox.put((consumer.key, Event::Drained));
                 }
             }
             Notice::Closed(error) => return Err(error),

@@ -1,6 +1,7 @@
 //! Translates between the commands of links and the work-queue engine.
 
 use crate::queue::link::{Delivered, Notice, Notices};
+use crate::queue::owner::amendments::Amendments;
 use crate::queue::owner::ttls::Ttls;
 use crate::queue::types::{Outcome, Overflow, QueueError, Settings, Stats};
 use bytes::Bytes;
@@ -82,6 +83,7 @@ pub(super) struct Outlet {
     pub(super) is_get: bool,
     pub(super) found: Option<(Delivered, Bytes)>,
     pub(super) delivered: Arc<AtomicU64>,
+    pub(super) amendments: Amendments,
 }
 
 impl work::Sink for Outlet {
@@ -94,7 +96,9 @@ impl work::Sink for Outlet {
     ) {
         self.delivered.fetch_add(1, Relaxed);
         let count = if self.shows_count { attempt - 1 } else { 0 };
-        let delivered = Delivered { index, redelivered: is_redelivery, count };
+        let (payload, released) =
+            if is_redelivery { self.amendments.apply(index, payload) } else { (payload, 0) };
+        let delivered = Delivered { index, redelivered: is_redelivery, count, released };
         if self.is_get {
             self.found = Some((delivered, payload));
         } else {
@@ -103,6 +107,9 @@ impl work::Sink for Outlet {
     }
 
     fn end(&mut self, stats: &work::Stats, read_error: Option<&str>) {
+        if !self.is_get {
+            return self.notices.send(Notice::Drained(self.id).into());
+        }
         let (delivered, payload) = self.found.take().unzip();
         let answer =
             read_error.map_or(Ok((counts(stats), delivered)), |it| Err(QueueError::Refused(it.to_owned())));

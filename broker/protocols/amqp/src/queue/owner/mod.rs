@@ -8,8 +8,10 @@
 //! | `stream`, `retention` | the event loop of a stream; the retention of its topic |
 //! | `traffic`, `ttls` | totals and rates; the times to live that policies have replaced |
 //! | `transient`, `spill`, `memory` | a queue without a topic, its temporary files and its limits |
+//! | `amendments` | what consumers of AMQP 1.0 add to the messages that they return |
 //! | `writer`, `dead_letters` | appends and confirms; passing dead letters to the protocol |
 
+mod amendments;
 mod dead_letters;
 mod engine;
 mod memory;

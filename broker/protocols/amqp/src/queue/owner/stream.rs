@@ -28,8 +28,15 @@ use tokio::sync::watch;
 
 const READ_BYTES: usize = 256 << 10;
 
-/// The messages and bytes that a consumer has been allowed since it started.
-type Credit = (u64, i64);
+/// What a consumer has been allowed since it started.
+#[derive(Clone, Copy, Default)]
+struct Credit {
+    messages: u64,
+    bytes: i64,
+    drains: u64,
+    /// Whether the latest drain ends at once.
+    stops_at_once: bool,
+}
 
 struct Stream<'a> {
     core: &'a Arc<Core>,
@@ -135,13 +142,26 @@ impl Stream<'_> {
             }
             Command::Call(id, call) => Box::pin(self.call((link, id), call, notices.clone())).await?,
             Command::Credit { consumer, messages, bytes } => {
-                let add = |it: &mut Credit| *it = (it.0 + u64::from(messages), it.1 + bytes);
-                self.consumers.get(&(link, consumer)).into_iter().for_each(|it| it.send_modify(add));
+                self.change_credit((link, consumer), |credit| {
+                    credit.messages += u64::from(messages);
+                    credit.bytes += bytes;
+                });
             }
+            Command::Drain { consumer, at_once } => self.change_credit((link, consumer), |credit| {
+                credit.drains += 1;
+                credit.stops_at_once = at_once;
+            }),
+            Command::Amend { .. } => {}
             Command::Cancel(consumer) => drop(self.consumers.remove(&(link, consumer))),
             Command::Settle(_, outcome) => self.traffic.acked += u64::from(outcome == Outcome::Ack),
         }
         Ok(())
+    }
+
+    fn change_credit(&self, id: ConsumerId, change: impl FnOnce(&mut Credit)) {
+        if let Some(credit) = self.consumers.get(&id) {
+            credit.send_modify(change);
+        }
     }
 
     async fn call(&mut self, key: ConsumerId, call: Call, notices: Notices) -> Result<(), QueueError> {
@@ -164,13 +184,22 @@ impl Stream<'_> {
             }
             Call::Consume(ConsumerOptions { credit, start, .. }, bytes) => {
                 let reader = self.topic.log.reader().await?;
-                let (sender, credit) = watch::channel((credit.into(), bytes));
+                let (sender, credit) =
+                    watch::channel(Credit { messages: credit.into(), bytes, ..Credit::default() });
                 let next = locate(&reader, start.unwrap_or(Start::Index(u64::MAX))).await?;
-                answer(Ok(Some(Delivered { index: next, redelivered: false, count: 0 })));
+                answer(Ok(Some(Delivered { index: next, ..Delivered::default() })));
                 let core = self.core;
                 let delivered = self.traffic.delivered.clone();
-                let follower =
-                    Follower { core, reader, next, credit, used: (0, 0), notices, id: key.1, delivered };
+                let follower = Follower {
+                    core,
+                    reader,
+                    next,
+                    credit,
+                    used: Credit::default(),
+                    notices,
+                    id: key.1,
+                    delivered,
+                };
                 self.consumers.insert(key, sender);
                 self.followers.push(Box::pin(follower.run()));
             }
@@ -227,10 +256,26 @@ impl Follower<'_> {
         }
     }
 
+    /// Uses up the credit for messages if the consumer has asked for a drain that can end now.
+    fn end_drain(&mut self, is_at_end: bool) {
+        let credit = *self.credit.borrow_and_update();
+        let has_credit = credit.messages > self.used.messages;
+        if credit.drains > self.used.drains && (is_at_end || credit.stops_at_once || !has_credit) {
+            self.used = Credit { bytes: self.used.bytes, ..credit };
+            self.notices.send(Notice::Drained(self.id).into());
+        }
+    }
+
     async fn await_credit(&mut self) {
-        let used = self.used;
-        if self.credit.wait_for(|it| it.0 > used.0 && it.1 > used.1).await.is_err() {
-            std::future::pending().await
+        loop {
+            self.end_drain(false);
+            let credit = *self.credit.borrow();
+            if credit.messages > self.used.messages && credit.bytes > self.used.bytes {
+                return;
+            }
+            if self.credit.changed().await.is_err() {
+                std::future::pending().await
+            }
         }
     }
 
@@ -241,7 +286,11 @@ impl Follower<'_> {
             let bounds = self.reader.recent_bounds().ok_or(QueueError::Unavailable)?;
             let from = self.next.max(bounds.first);
             if from >= bounds.stable {
-                self.reader.changed().await;
+                self.end_drain(true);
+                tokio::select! {
+                    _ = self.reader.changed() => {}
+                    Ok(()) = self.credit.changed() => {}
+                }
                 continue;
             }
             if let Some(until) = self.reader.paused_until() {
@@ -260,9 +309,10 @@ impl Follower<'_> {
             }
             for (index, payload) in messages.drain(..).filter(|it| it.0 >= from) {
                 self.await_credit().await;
-                self.used = (self.used.0 + 1, self.used.1 + payload.len() as i64);
+                self.used.messages += 1;
+                self.used.bytes += payload.len() as i64;
                 self.delivered.fetch_add(1, Relaxed);
-                let delivered = Delivered { index, redelivered: false, count: 0 };
+                let delivered = Delivered { index, ..Delivered::default() };
                 self.notices.send(WithBody(Notice::Deliver(self.id, delivered), payload));
             }
             self.next = read.next;

@@ -1,5 +1,6 @@
 //! The event loop of a queue. It handles the commands of all handles in order. Any error ends it.
 
+use super::amendments::Amendments;
 use super::dead_letters::DeadLetters;
 use super::engine::{self, Outlet};
 use super::placement::remote_owner;
@@ -79,6 +80,9 @@ pub(super) struct Task<'a> {
     dead_letters: DeadLetters<'a>,
     events: (mpsc::Sender<QueueEvent>, mpsc::Receiver<QueueEvent>),
     traffic: Traffic,
+    amendments: Amendments,
+    /// Saves their lock for each acknowledgement.
+    has_amendments: bool,
     writer: &'a QueueWriter,
     links: &'a mut Links,
     /// Each with whether it is exclusive.
@@ -121,6 +125,8 @@ impl<'a> Task<'a> {
             spec,
             settings: spec.settings,
             traffic: Traffic::new(now),
+            amendments: Amendments::default(),
+            has_amendments: false,
             core,
             protocol,
             is_at_home: !spec.durable && Home(core).is(spec.home),
@@ -209,7 +215,7 @@ impl<'a> Task<'a> {
                         self.handle(input).await?;
                     }
                 }
-                Some(event) = self.events.1.recv() => self.dead_letters.add(dead_letters_of(event)?),
+                Some(event) = self.events.1.recv() => self.add_dead_letters(dead_letters_of(event)?),
                 indexes = self.dead_letters.stored() => {
                     self.store.run(|engine| indexes.into_iter().for_each(|it| engine.dead_letter_stored(it)));
                 }
@@ -228,6 +234,14 @@ impl<'a> Task<'a> {
             self.answer_deletions().await?;
             self.delete_if_due().await?;
         }
+    }
+
+    fn add_dead_letters(&mut self, mut letters: Vec<(u64, StoredMessage, DeathReason)>) {
+        for (index, message, _) in letters.iter_mut().filter(|_| self.has_amendments) {
+            (message.payload, _) = self.amendments.apply(*index, std::mem::take(&mut message.payload));
+            self.amendments.remove(*index);
+        }
+        self.dead_letters.add(letters);
     }
 
     fn next_timer(&self) -> Mono {
@@ -317,7 +331,17 @@ impl<'a> Task<'a> {
                     }
                     Command::Settle(index, outcome) => {
                         self.traffic.acked += u64::from(matches!(outcome, Outcome::Ack));
+                        if self.has_amendments && outcome == Outcome::Ack {
+                            self.amendments.remove(index);
+                        }
                         self.store.apply(engine::settlement(link, index, outcome));
+                    }
+                    Command::Amend { index, has_failed } => {
+                        self.has_amendments = true;
+                        self.amendments.add(index, has_failed, &payload);
+                    }
+                    Command::Drain { consumer, at_once } => {
+                        self.store.run(move |engine| engine.consumers.drain((link, consumer), at_once));
                     }
                     Command::Cancel(consumer) => {
                         self.remove_consumers(move |id| id == (link, consumer), Duration::ZERO);
@@ -400,6 +424,7 @@ impl<'a> Task<'a> {
             is_get,
             found: None,
             delivered: self.traffic.delivered.clone(),
+            amendments: self.amendments.clone(),
         };
         if matches!(call, Call::Touch | Call::Get) {
             self.restart_expiry(Duration::ZERO);

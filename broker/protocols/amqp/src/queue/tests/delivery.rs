@@ -15,6 +15,7 @@ use geminga_broker_rules::Reply;
 conformance!(any:
     calls_see_earlier_messages,
     credit_limits_deliveries,
+    a_drain_delivers_what_it_can_and_ends_the_credit,
     bytes_in_transit_are_bounded,
     requeued_messages_keep_their_place,
     deliveries_outlive_their_consumer,
@@ -35,6 +36,24 @@ async fn calls_see_earlier_messages(it: Fixture) {
     assert_eq!(drain(&queue).await, "a b\nb c");
     assert_eq!(depth(&queue).await, (0, 0));
     assert_eq!(it.cluster.network.cut_streams(), usize::from(it.route == Route::Forwarded));
+}
+
+async fn a_drain_delivers_what_it_can_and_ends_the_credit(it: Fixture) {
+    let queue = it.handle();
+    let mut worker = Worker::start(&queue, credit(0)).await.unwrap();
+    for (at_once, delivered) in [(false, "a b"), (true, "")] {
+        if !at_once {
+            it.send(&queue, "a").await.await.unwrap();
+            it.send(&queue, "b").await.await.unwrap();
+        }
+        worker.consumer.credit(5, 0);
+        worker.consumer.drain(at_once);
+        assert_eq!(worker.ack_all().await, delivered);
+        assert!(std::mem::take(&mut worker.is_drained));
+        it.send(&queue, "later").await.await.unwrap();
+        assert_eq!(worker.ack_all().await, "");
+        assert_eq!(drain(&queue).await, "later");
+    }
 }
 
 async fn credit_limits_deliveries(it: Fixture) {

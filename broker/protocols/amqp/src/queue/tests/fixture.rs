@@ -158,13 +158,19 @@ pub(super) fn credit(credit: u32) -> ConsumerOptions {
 pub(super) struct Worker {
     pub(super) consumer: Consumer,
     pub(super) is_cancelled: bool,
+    pub(super) is_drained: bool,
     inbox: Inbox,
 }
 
 impl Worker {
     pub(super) async fn start(queue: &QueueHandle, options: ConsumerOptions) -> Result<Self, QueueError> {
         let inbox = Inbox::default();
-        Ok(Self { consumer: queue.consume(options, &inbox, 0).await?, is_cancelled: false, inbox })
+        Ok(Self {
+            consumer: queue.consume(options, &inbox, 0).await?,
+            is_cancelled: false,
+            is_drained: false,
+            inbox,
+        })
     }
 
     /// The deliveries that have already arrived.
@@ -174,6 +180,7 @@ impl Worker {
             match event {
                 Event::Delivery(delivery) => deliveries.push(delivery),
                 Event::Cancelled => self.is_cancelled = true,
+                Event::Drained => self.is_drained = true,
             }
         }
         deliveries

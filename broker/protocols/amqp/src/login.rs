@@ -16,19 +16,20 @@ fn parse_response<'a>(mechanism: &str, response: &'a [u8]) -> Option<(&'a str, &
             Some((str::from_utf8(parts.next()?).ok()?, parts.next()?))
         }
         "AMQPLAIN" => Some((Table(response).text("LOGIN")?, Table(response).get("PASSWORD")?.bytes)),
+        "ANONYMOUS" => Some(("guest", &[])),
         "EXTERNAL" => Some(("", &[])),
         _ => None,
     }
 }
 
-pub(super) struct Login {
-    pub(super) watched: WatchedLogin,
-    pub(super) user: String,
+pub(crate) struct Login {
+    pub(crate) watched: WatchedLogin,
+    pub(crate) user: String,
 }
 
 impl Login {
     /// Without a password, the certificate authenticates the client.
-    pub(super) async fn new(
+    pub(crate) async fn new(
         core: &Arc<Core>,
         mechanism: &str,
         response: &[u8],
@@ -45,7 +46,7 @@ impl Login {
     }
 
     /// Fails if the credentials have expired or are no longer accepted.
-    pub(super) async fn check(&mut self) -> Result<(), Exception> {
+    pub(crate) async fn check(&mut self) -> Result<(), Exception> {
         self.watched.check().await.map_err(|reason| match reason {
             LoginEnded::Expired => ReplyCode::ConnectionForced.with(reason),
             LoginEnded::Rejected(error) => error.into(),
@@ -53,7 +54,7 @@ impl Login {
     }
 
     /// Replaces the token or password with another of the same role.
-    pub(super) async fn update_secret(&mut self, secret: &[u8]) -> Result<(), Exception> {
+    pub(crate) async fn update_secret(&mut self, secret: &[u8]) -> Result<(), Exception> {
         let credentials = Credentials::from_secret(&self.user, secret);
         let renewed = self.watched.renew(credentials, "the new secret belongs to another role").await;
         renewed.map_err(|error| ReplyCode::NotAllowed.with(error))

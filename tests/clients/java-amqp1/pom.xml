@@ -1,0 +1,30 @@
+<!-- The clients of AMQP 1.0. e2e/amqp/test_v1_clients.py sets amqp1.version, which is that of RabbitMQ's client. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>geminga.local</groupId>
+  <artifactId>amqp1</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencies>
+    <dependency>
+      <groupId>com.rabbitmq.client</groupId>
+      <artifactId>amqp-client</artifactId>
+      <version>${amqp1.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.amqp</groupId>
+      <artifactId>spring-rabbitmq-client</artifactId>
+      <version>4.2.1</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.qpid</groupId>
+      <artifactId>protonj2-client</artifactId>
+      <version>1.5.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.qpid</groupId>
+      <artifactId>qpid-jms-client</artifactId>
+      <version>2.10.0</version>
+    </dependency>
+  </dependencies>
+</project>
