@@ -13,6 +13,7 @@ from harness.processes import capture
 from harness.waiting import TIMEOUT_S
 
 from .management import Api
+from .v1 import proton
 
 pytestmark = [pytest.mark.full, pytest.mark.slow(1)]
 JAVA = tools.CLIENTS / "java-amqp1"
@@ -25,6 +26,16 @@ def test_java(api: Api, tmp_path: Path) -> None:
     command = [tools.java(), *SHORT_RUN_OPTIONS, "-cp", f"{tmp_path}:{jars}/*", "Clients"]
     status, output = capture(*command, *api.address.split(":"), unique("java"))
     assert status == 0, output
+
+
+@pytest.mark.only_geminga
+def test_the_example_of_the_manual(api: Api, capsys: pytest.CaptureFixture[str]) -> None:
+    proton()
+    page = (tools.REPOSITORY / "docs/protocols/amqp-1.0.md").read_text()
+    program = page.split("```python")[1].split("```")[0]
+    assert "localhost:5672" in program
+    exec(program.replace("localhost:5672", api.address).replace("orders", unique("orders")), {})
+    assert capsys.readouterr().out == "hello\n"
 
 
 @pytest.mark.only_geminga

@@ -58,10 +58,16 @@ async fn new_partitions_get_the_subscriptions_of_the_others() {
         1,
         "new subscriptions start at the earliest message"
     );
-    // The owner of a new partition cannot be reached.
+    // The owner of a new partition cannot be reached, so the topic stays marked.
     s.table(&[
         ("POST", &p("g/partitions"), "5", 503, "GM-5008"),
-        ("GET", &p("g/partitions"), "", 200, r#"={"partitions":5,"deleted":false}"#),
+        (
+            "GET",
+            &p("g/partitions"),
+            "",
+            200,
+            r#"={"partitions":5,"deleted":false,"properties":{"geminga.growing":"4"}}"#,
+        ),
     ])
     .await;
 }

@@ -31,8 +31,8 @@ const STREAM_CAPABILITIES: [&str; 2] = ["AMQP_FILTEX_PROP_V1_0", "AMQP_FILTEX_SQ
 const OFFSET_FILTER: &str = "rabbitmq:stream-offset-spec";
 
 pub(super) enum Direction {
-    Incoming(Incoming),
-    Outgoing(Outgoing),
+    Incoming(Box<Incoming>),
+    Outgoing(Box<Outgoing>),
 }
 
 pub(super) struct Link {
@@ -115,8 +115,8 @@ pub(super) async fn attach(
     let mut attaching = Attaching { cx, transport, request, terminus, capabilities };
     let direction = match (request.client_receives, &dynamic) {
         (_, None) if address.text() == Some(MANAGEMENT) => attaching.management(own)?,
-        (true, _) => Direction::Outgoing(attaching.outgoing(dynamic.as_ref()).await?),
-        (false, _) => Direction::Incoming(attaching.incoming(dynamic.as_deref()).await?),
+        (true, _) => Direction::Outgoing(Box::new(attaching.outgoing(dynamic.as_ref()).await?)),
+        (false, _) => Direction::Incoming(Box::new(attaching.incoming(dynamic.as_deref()).await?)),
     };
     Ok(Link { name: request.name.to_owned(), direction, dynamic, _counted })
 }
@@ -151,8 +151,8 @@ impl Attaching<'_, '_> {
         self.answer(&Answer { terminus: own, properties: request.properties, ..Answer::default() });
         let listed = self.list(MANAGEMENT);
         Ok(match request.client_receives {
-            true => Direction::Outgoing(Outgoing::new(request, None, true, listed)),
-            false => Direction::Incoming(Incoming::new(request, Destination::Management, listed)),
+            true => Direction::Outgoing(Box::new(Outgoing::new(request, None, true, listed))),
+            false => Direction::Incoming(Box::new(Incoming::new(request, Destination::Management, listed))),
         })
     }
 

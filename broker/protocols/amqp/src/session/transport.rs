@@ -12,7 +12,7 @@ pub(super) const OUTGOING_WINDOW: u32 = i32::MAX.cast_unsigned();
 /// The most bytes of a transfer's frame besides its payload.
 const TRANSFER_OVERHEAD: usize = FRAME_HEADER + 40;
 
-/// The distance between two sequence numbers, or 0 if `to` lies before `from`.
+/// The distance between two sequence numbers, or 0 if `to` is before `from`.
 pub(super) fn distance(from: u32, to: u32) -> u32 {
     to.wrapping_sub(from).cast_signed().max(0).cast_unsigned()
 }

@@ -3,6 +3,7 @@
 use super::access::{error_of, open};
 use super::*;
 use crate::scalable::lists::FILTER_BYTES_MAX;
+use bytes::Bytes;
 use geminga_broker_catalog::reserved::GROWING_PROPERTY;
 use geminga_broker_catalog::scalable;
 use geminga_broker_node::testing::topic;
