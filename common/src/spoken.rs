@@ -17,8 +17,8 @@ pub enum Spoken {
     Unsupported(&'static str, &'static str),
 }
 
-const USE_AMQP: &str = "Use a client for AMQP 0-9-1";
-const USE_ANOTHER: &str = "Use a client for Pulsar, Kafka, MQTT, AMQP 0-9-1, NSQ or RocketMQ";
+const USE_AMQP: &str = "Use a client for AMQP 0-9-1 or 1.0";
+const USE_ANOTHER: &str = "Use a client for Pulsar, Kafka, MQTT, AMQP, NSQ or RocketMQ";
 const HTTP_METHODS: [&[u8]; 7] = [b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH "];
 
 /// A CONNECT packet has its type, a length of up to four bytes, the protocol's name and its level.
@@ -46,7 +46,7 @@ fn framed(opening: &[u8]) -> Option<Spoken> {
         ([0, ..], [b'{', b'"', ..]) | ([1, 0, ..], _) => Some(Spoken::Remoting),
         // The first request has the properties of the client, and no client id of Kafka's length.
         ([0, 17, 0, 1], [_, _, _, _, 0, 0, 0, 1..=0x40]) => {
-            Some(Spoken::Unsupported("RabbitMQ's stream protocol", "Read and write streams with AMQP 0-9-1"))
+            Some(Spoken::Unsupported("RabbitMQ's stream protocol", "Read and write streams with AMQP"))
         }
         ([0, 0..=0x7f, 0, _], _) => Some(Spoken::Kafka),
         _ => None,
@@ -59,8 +59,10 @@ impl Spoken {
         let starts = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| opening.starts_with(prefix));
         Some(match opening {
             [0x16, 0x03, ..] => Self::Tls,
-            [b'A', b'M', b'Q', b'P', 0, 0, 9, 1, ..] => Self::Amqp,
-            [b'A', b'M', b'Q', b'P', 0 | 2 | 3, 1, 0, 0, ..] => Self::Unsupported("AMQP 1.0", USE_AMQP),
+            _ if starts(&[b"AMQP\0\0\x09\x01", b"AMQP\0\x01\0\0", b"AMQP\x03\x01\0\0"]) => Self::Amqp,
+            _ if starts(&[b"AMQP\x02\x01\0\0"]) => {
+                Self::Unsupported("TLS within AMQP 1.0", "Connect to the TLS port")
+            }
             [b'A', b'M', b'Q', b'P', _, _, _, _, ..] => Self::Unsupported("AMQP 0-8, 0-9 or 0-10", USE_AMQP),
             [b' ', b' ', b'V', b'2', ..] => Self::Nsq,
             [b' ', b' ', b'V', _, ..] => {
@@ -84,7 +86,7 @@ impl Spoken {
             Self::Pulsar => ("Pulsar", "Connect to `pulsar_port`"),
             Self::Kafka => ("Kafka", "Connect to `kafka_port`"),
             Self::Mqtt => ("MQTT", "Connect to `mqtt_port`"),
-            Self::Amqp => ("AMQP 0-9-1", "Connect to `amqp_port`"),
+            Self::Amqp => ("AMQP", "Connect to `amqp_port`"),
             Self::Nsq => ("NSQ", "Connect to `nsq_port`"),
             Self::Remoting => ("RocketMQ's Remoting", "Connect to `rocketmq_port`"),
             Self::Http => ("HTTP", "Connect to `http_port`"),
@@ -109,7 +111,7 @@ mod tests {
         (b"\0\0\x01\x3b\x01ActiveMQ\0\0\0", "OpenWire"),
         (b"\x10\x90\x01\0\x04MQTT\x84", "MQTT"),
         (b"\x10\x10\0\x04MQTT\x06", "an unknown version of MQTT"),
-        (b"AMQP\x03\x01\0\0", "AMQP 1.0"),
+        (b"AMQP\x03\x01\0\0", "AMQP"),
         (b"AMQP\x01\x01\x08\0", "AMQP 0-8, 0-9 or 0-10"),
         (b"CONNECT\naccept-v", "STOMP"),
         (b"\x16\x03\x01\x02\0", "TLS"),

@@ -13,7 +13,9 @@ from .service import Login, Service
 
 
 @contextmanager
-def standalone(binary: Path, directory: Path, config: Path | None = None, protocol: str = "", port: int = 0, http_port: int = 0) -> Iterator[Service]:
+def standalone(
+    binary: Path, directory: Path, config: Path | None = None, protocol: str = "", port: int = 0, http_port: int = 0
+) -> Iterator[Service]:
     """With a `protocol` other than Pulsar's, the URL of the service is that of its port."""
     flags = [f"--{protocol}-port", str(port or free_port())] if protocol else []
     server = Server(str(binary), str(directory / "data"), str(config) if config else None, flags=flags)

@@ -43,7 +43,9 @@ def kill_group(process: subprocess.Popen[bytes]) -> None:
 
 
 @contextmanager
-def standalone(directory: Path, with_plugins: bool = False, mqtt_port: int = 0, port: int = 0, http_port: int = 0) -> Iterator[Service]:
+def standalone(
+    directory: Path, with_plugins: bool = False, mqtt_port: int = 0, port: int = 0, http_port: int = 0
+) -> Iterator[Service]:
     """The plugins are the management API, the consistent hash exchange and MQTT."""
     port, home, log = port or free_port(), directory / "rabbitmq", directory / "rabbitmq.log"
     home.mkdir()

@@ -39,7 +39,8 @@ def go_client(service: Service, plan: Plan) -> Sample:
 
 def bare_client(service: Service, plan: Plan) -> Sample:
     """Keeps no message, and so leaves the CPU to the server and the store."""
-    with bulk_client.started(service.url, 1, load.TIMEOUT_SECONDS, "-subscription=s0", f"-drain={plan.tiered_messages}") as client:
+    flags = ["-subscription=s0", f"-drain={plan.tiered_messages}"]
+    with bulk_client.started(service.url, 1, load.TIMEOUT_SECONDS, *flags) as client:
         seconds = client.run([f"public/default/{TOPIC}"]).seconds
     return {"mb_per_second": plan.tiered_messages * MESSAGE_SIZE / 1e6 / seconds}
 

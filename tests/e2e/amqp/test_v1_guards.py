@@ -19,7 +19,7 @@ from harness.server import Server
 from harness.waiting import wait_until
 
 from .clients import Amqp
-from .v1 import Client, Clients, address, bodies, message, proton
+from .v1 import Client, Clients, address, bodies, message, proton, settle
 
 pytestmark = [pytest.mark.full, pytest.mark.slow(1), pytest.mark.only_geminga]
 HEADER = b"AMQP\0\x01\0\0"
@@ -64,6 +64,8 @@ BAD_INPUT = {
     "huge array of nulls": ([frame(composite(0x13, b"\xf0\0\0\0\x05\xff\xff\xff\xff\x40"))], "decode-error"),
     "unattached handle": ([transfer(b"")], "session:unattached-handle"),
     "transaction": ([attach(composite(0x30))], "not-implemented"),
+    "large target": ([attach(composite(0x29, items(*[text("x" * 250)] * 70)))], "resource-limit-exceeded"),
+    "JMS topic": ([attach(composite(0x29, text("news"), *[NULL] * 5, b"\xa3\x05topic"))], "not-implemented"),
     "deep message": ([TO_EXCHANGE, transfer(b"\0\x53\x77" + nested(100))], "decode-error"),
     "no body": ([TO_EXCHANGE, transfer(composite(0x70))], "decode-error"),
     "endless message": ([TO_EXCHANGE, transfer(bytes(100_000), TRUE) * 200], "link:message-size-exceeded"),
@@ -136,10 +138,38 @@ def test_a_role_has_only_its_grants(clients: Clients, queue: str) -> None:
         reader.sender(address(queue))
     with writer.refused("unauthorized-access"):
         writer.receiver(address(queue))
+    with writer.refused("unauthorized-access"):
+        writer.receiver(None, dynamic=True)
     assert reader.outcomes(reader.sender(None), message(address=address(queue))) == ["REJECTED"]
     sent = [message(user, user_id=user, address=address(queue)) for user in (b"admin", b"writer")]
     assert writer.outcomes(writer.sender(None), *sent) == ["REJECTED", "ACCEPTED"]
     assert bodies(reader.receiver(address(queue)).drain(5)) == [b"writer"]
+
+
+def test_annotations_neither_route_a_dead_letter_nor_outgrow_it(server: Server) -> None:
+    symbol = proton().symbol
+    with Amqp(server.address) as amqp, Clients(server.address) as clients:
+        channel, client = amqp.channel(), clients.connect()
+        exchange = channel.exchange("direct")
+        work = channel.queue(x_dead_letter_exchange=exchange)
+        dead, other = channel.bound(exchange, work), channel.bound(exchange, "other")
+        client.send(address(work), b"small", message(b"large", properties={"filler": "x" * 120_000}))
+        for _, delivery in client.receiver(address(work), 2).take(2):
+            added = {symbol("x-cc"): ["other"], symbol("x-note"): "n" * 15_000}
+            settle(delivery, "MODIFIED", undeliverable=True, annotations=added)
+        assert ["x-note" in it.annotations for it in client.receiver(address(dead), 2).accept(2)] == [True, False]
+        assert channel.depth(other) == 0
+
+
+def test_management_requests_may_be_pipelined(server: Server) -> None:
+    with Clients(server.address) as clients:
+        client = clients.connect()
+        paired = proton().reactor.LinkOption()
+        paired.apply = lambda link: setattr(link, "properties", {proton().symbol("paired"): True})
+        answers = client.connection.create_receiver("/management", credit=1000, name="pair", options=paired)
+        requests = client.connection.create_sender("/management", name="pair", options=paired)
+        client.outcomes(requests, *(message("", id=n, subject="GET", address="/queues/none") for n in range(200)))
+        assert [answers.receive().correlation_id for _ in range(200)] == list(range(200))
 
 
 def test_a_revocation_ends_the_link(secure: Server, clients: Clients, queue: str) -> None:

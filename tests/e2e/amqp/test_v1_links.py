@@ -245,6 +245,13 @@ def test_an_empty_filter_value_counts_as_none(client: Client, channel: Channel) 
     assert bodies(receiver.accept(2)) == [1, 2]
 
 
+@pytest.mark.only_geminga
+def test_a_filter_beyond_the_limits_is_refused(client: Client, channel: Channel) -> None:
+    stream, condition = channel.queue(x_queue_type="stream"), " OR ".join(f"p{n} = 1" for n in range(33))
+    with client.refused("resource-limit-exceeded"):
+        client.receiver(address(stream), 1, {"sql-filter": described("amqp:sql-filter", condition)})
+
+
 def test_a_filter_skips_more_messages_than_its_credit(client: Client, channel: Channel) -> None:
     stream = channel.queue(x_queue_type="stream")
     client.send(address(stream), *(message(number, properties={"n": number}) for number in range(1000)))

@@ -25,7 +25,8 @@ pub(super) fn tokens(text: &str, dialect: Dialect) -> Result<Vec<(usize, Token)>
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let offset = text.len() - rest.len();
-        let (token, length) = first_token(rest, dialect).map_err(|reason| FilterError { offset, reason })?;
+        let (token, length) =
+            first_token(rest, dialect).map_err(|reason| FilterError { offset, reason, is_limit: false })?;
         tokens.push((offset, token));
         rest = rest[length..].trim_start();
     }

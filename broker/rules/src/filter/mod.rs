@@ -32,6 +32,8 @@ const NAMES_MAX: usize = 32;
 pub struct FilterError {
     offset: usize,
     reason: &'static str,
+    /// Whether it exceeds a limit, instead of breaking the grammar.
+    pub is_limit: bool,
 }
 
 /// A parsed selector.
@@ -78,6 +80,7 @@ impl Filter {
             return Err(FilterError {
                 offset: LENGTH_MAX,
                 reason: "the expression is longer than 8192 bytes",
+                is_limit: true,
             });
         }
         parser::parse(text, dialect)

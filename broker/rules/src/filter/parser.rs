@@ -40,7 +40,15 @@ impl Parser {
     }
 
     fn fail<T>(&self, reason: &'static str) -> Parsed<T> {
-        Err(FilterError { offset: self.tokens.last().map_or(0, |(offset, _)| *offset), reason })
+        Err(FilterError {
+            offset: self.tokens.last().map_or(0, |(offset, _)| *offset),
+            reason,
+            is_limit: false,
+        })
+    }
+
+    fn exceed<T>(&self, limit: &'static str) -> Result<T, FilterError> {
+        self.fail(limit).map_err(|error| FilterError { is_limit: true, ..error })
     }
 
     fn accept(&mut self, fixed: &'static str) -> bool {
@@ -64,7 +72,7 @@ impl Parser {
 
     fn nested(&mut self, parse: fn(&mut Self) -> Parsed) -> Parsed {
         if self.depth == DEPTH_MAX {
-            return self.fail("the expression is nested more than 16 levels deep");
+            return self.exceed("the expression is nested more than 16 levels deep");
         }
         self.depth += 1;
         let parsed = parse(self);
@@ -163,7 +171,7 @@ impl Parser {
     fn pattern(&mut self) -> Parsed<Like> {
         self.patterns += 1;
         if self.patterns > PATTERNS_MAX {
-            return self.fail("the expression has more than 32 LIKE patterns");
+            return self.exceed("the expression has more than 32 LIKE patterns");
         }
         let pattern = self.text()?;
         let escape = match self.accept("ESCAPE").then(|| self.text()).transpose()? {
@@ -188,7 +196,7 @@ impl Parser {
             }
         }
         if others.iter().flatten().chain(&first).filter(|it| it.is_none()).count() > WILDCARDS_MAX {
-            return self.fail("the LIKE pattern is too complex: it has more than 1024 underscores");
+            return self.exceed("the LIKE pattern is too complex: it has more than 1024 underscores");
         }
         Ok(Like::new(first, others))
     }
@@ -242,7 +250,7 @@ impl Parser {
             return self.fail("a selector cannot use JMSDestination, JMSRedelivered or JMSXDeliveryCount");
         }
         if self.names.len() == NAMES_MAX {
-            return self.fail("the expression names more than 32 properties");
+            return self.exceed("the expression names more than 32 properties");
         }
         self.names.push(name);
         Ok(self.names.len() - 1)

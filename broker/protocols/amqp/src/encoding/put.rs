@@ -43,6 +43,13 @@ fn put_items(out: &mut BytesMut, code: u8, items: Items<'_>) {
 }
 
 impl Value<'_> {
+    /// This encodes the value, so it is not for the path of a message.
+    pub(crate) fn encoded_size(self) -> usize {
+        let mut encoded = BytesMut::new();
+        self.put(&mut encoded);
+        encoded.len()
+    }
+
     pub(crate) fn put(self, out: &mut BytesMut) {
         match self {
             Self::Null => out.put_u8(0x40),

@@ -5,11 +5,13 @@ use crate::encoding::Value;
 use crate::encoding::descriptor::{APPLICATION_PROPERTIES_FILTER, PROPERTIES_FILTER, SQL_FILTER};
 use crate::wire::Fields;
 use bytes::BytesMut;
-use geminga_broker_rules::filter::{AmqpField, AmqpValue, Filter};
+use geminga_broker_rules::filter::{AmqpField, AmqpValue, Filter, FilterError};
 use std::collections::BTreeSet;
 
 /// The most fields in each of the two filters on properties.
 const FIELDS_MAX: usize = 16;
+/// The most values of `rabbitmq:stream-filter`. Its clients check each message again, because RabbitMQ may send others.
+const VALUES_MAX: usize = 256;
 const DEFAULT_PRIORITY: u8 = 4;
 
 #[derive(Default)]
@@ -72,7 +74,9 @@ impl Selection {
     /// Adds one of RabbitMQ's own filters, and returns whether it is valid.
     pub(crate) fn add_named(&mut self, name: &str, value: Value<'_>) -> bool {
         match (name, value) {
-            ("rabbitmq:stream-filter", Value::String(_) | Value::List(_)) => {
+            ("rabbitmq:stream-filter", Value::String(_) | Value::List(_))
+                if value.elements().count() <= VALUES_MAX =>
+            {
                 let texts = value.elements().chain([value]).filter_map(Value::text);
                 self.values = Some(texts.map(str::to_owned).collect());
             }
@@ -83,16 +87,20 @@ impl Selection {
     }
 
     /// Adds a filter expression, and returns whether it is valid. SQL and the filters on properties exclude each other.
-    pub(crate) fn add_expression(&mut self, descriptor: u64, value: Value<'_>) -> bool {
+    /// Fails if SQL exceeds our limits, because RabbitMQ might apply it.
+    pub(crate) fn add_expression(&mut self, descriptor: u64, value: Value<'_>) -> Result<bool, FilterError> {
         let slot = match descriptor {
-            _ if self.sql.is_some() => return false,
+            _ if self.sql.is_some() => return Ok(false),
             SQL_FILTER if !self.has_property_filter() => {
-                self.sql = value.text().and_then(|text| Filter::parse_amqp(text).ok());
-                return self.sql.is_some();
+                self.sql = match value.text().map(Filter::parse_amqp) {
+                    Some(Err(error)) if error.is_limit => return Err(error),
+                    parsed => parsed.and_then(Result::ok),
+                };
+                return Ok(self.sql.is_some());
             }
             PROPERTIES_FILTER => &mut self.properties,
             APPLICATION_PROPERTIES_FILTER => &mut self.application_properties,
-            _ => return false,
+            _ => return Ok(false),
         };
         let is_valid_entry = |(key, reference): (Value<'_>, Value<'_>)| {
             let is_known = |name| descriptor != PROPERTIES_FILTER || PROPERTY_NAMES.contains(&name);
@@ -104,7 +112,7 @@ impl Selection {
         if is_valid {
             value.put(slot);
         }
-        is_valid
+        Ok(is_valid)
     }
 
     pub(crate) fn accepts(&self, head: &Head<'_>, now_ms: u64) -> bool {

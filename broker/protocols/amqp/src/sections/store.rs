@@ -5,7 +5,7 @@ use super::values::put_field;
 use crate::encoding::descriptor::MESSAGE_ANNOTATIONS;
 use crate::encoding::{Compound, Value, put_described};
 use crate::entry::Message;
-use crate::wire::{self, Fields, Properties, Property};
+use crate::wire::{self, FRAME_MAX, Fields, Properties, Property};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use geminga_common::names::percent_decode;
 use std::borrow::Cow;
@@ -120,8 +120,13 @@ impl Converter {
     }
 }
 
-/// Adds annotations to a stored message, in place of those with the same keys.
-pub(crate) fn annotate(message: &Message<'_>, annotations: Value<'_>) -> Bytes {
+/// Adds a consumer's annotations to a stored message, in place of those with the same keys. `None` if the result would
+/// leave no room for the headers of a dead letter.
+pub(crate) fn annotate(message: &Message<'_>, annotations: Value<'_>) -> Option<Bytes> {
+    // A dead letter is routed by `CC`, and the consumer's right to publish has not been checked.
+    let is_allowed = |key| header_name(key).is_some_and(|name| name != "CC");
+    let allowed = Compound::of_entries(annotations.entries().filter(|(key, _)| is_allowed(*key)));
+    let annotations = allowed.map();
     let keys: BTreeSet<_> = annotations.entries().filter_map(|(key, _)| key.text()).collect();
     let mut properties = message.parsed_properties();
     let mut headers = Vec::new();
@@ -144,5 +149,7 @@ pub(crate) fn annotate(message: &Message<'_>, annotations: Value<'_>) -> Bytes {
         sections.put_slice(fields.0);
         sections
     });
-    Message { properties: &properties.encode(), sections: sections.as_deref(), ..*message }.encode()
+    let properties = properties.encode();
+    let fits = properties.len().max(sections.as_ref().map_or(0, BytesMut::len)) <= FRAME_MAX / 2;
+    fits.then(|| Message { properties: &properties, sections: sections.as_deref(), ..*message }.encode())
 }

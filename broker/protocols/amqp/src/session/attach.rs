@@ -29,6 +29,9 @@ const OUTCOMES: [&str; 4] =
     ["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"];
 const STREAM_CAPABILITIES: [&str; 2] = ["AMQP_FILTEX_PROP_V1_0", "AMQP_FILTEX_SQL_V1_0"];
 const OFFSET_FILTER: &str = "rabbitmq:stream-offset-spec";
+const NAME_MAX: usize = 1024;
+/// The most bytes of a source or target, with its filters.
+const TERMINUS_MAX: usize = 16 << 10;
 
 pub(super) enum Direction {
     Incoming(Box<Incoming>),
@@ -94,6 +97,11 @@ pub(super) async fn attach(
     let own = if request.client_receives { request.source } else { request.target };
     let terminus = match own.described() {
         Some((COORDINATOR, _)) => Err(unsupported("Transactions")),
+        _ if request.name.len() > NAME_MAX || own.encoded_size() > TERMINUS_MAX => {
+            Err(Condition::ResourceLimitExceeded.with(format!(
+                "a link's name may have {NAME_MAX} bytes, and its source or target {TERMINUS_MAX}"
+            )))
+        }
         _ if request.is_recovery => Err(unsupported("Link recovery")),
         _ if request.receiver_settle_mode == SECOND && request.sender_settle_mode != SETTLED => {
             Err(unsupported("rcv-settle-mode second"))
@@ -108,17 +116,23 @@ pub(super) async fn attach(
     let [address, _, _, _, is_dynamic] = terminus.fields();
     let capabilities =
         terminus.elements().nth(if request.client_receives { 10 } else { 6 }).unwrap_or_default();
+    if capabilities.has_symbol("topic") && address.text().is_some_and(|it| !it.starts_with("/exchanges/")) {
+        return Err(unsupported("Use an exchange, and queues that are bound to it. JMS topics are").into());
+    }
     let dynamic = match is_dynamic.is_true() {
         true => Some(terminus::declare_dynamic(cx, capabilities).await?),
         false => None,
     };
     let mut attaching = Attaching { cx, transport, request, terminus, capabilities };
     let direction = match (request.client_receives, &dynamic) {
-        (_, None) if address.text() == Some(MANAGEMENT) => attaching.management(own)?,
-        (true, _) => Direction::Outgoing(Box::new(attaching.outgoing(dynamic.as_ref()).await?)),
-        (false, _) => Direction::Incoming(Box::new(attaching.incoming(dynamic.as_deref()).await?)),
+        (_, None) if address.text() == Some(MANAGEMENT) => Ok(attaching.management(own)?),
+        (true, _) => attaching.outgoing(dynamic.as_deref()).await.map(Box::new).map(Direction::Outgoing),
+        (false, _) => attaching.incoming(dynamic.as_deref()).await.map(Box::new).map(Direction::Incoming),
     };
-    Ok(Link { name: request.name.to_owned(), direction, dynamic, _counted })
+    if let (Err(_), Some(queue)) = (&direction, &dynamic) {
+        terminus::delete_dynamic(cx, queue).await?;
+    }
+    Ok(Link { name: request.name.to_owned(), direction: direction?, dynamic, _counted })
 }
 
 struct Attaching<'a, 'c> {
@@ -174,24 +188,24 @@ impl Attaching<'_, '_> {
         Ok(Incoming::new(self.request, address.map_or(Destination::Anonymous, Destination::Fixed), listed))
     }
 
-    async fn outgoing(&mut self, dynamic: Option<&Arc<QueueEntry>>) -> Result<Outgoing, Failure> {
+    async fn outgoing(&mut self, dynamic: Option<&QueueEntry>) -> Result<Outgoing, Failure> {
         let mut fields = self.terminus.fields::<11>();
         let [given, _, _, _, _, _, distribution_mode, filters, ..] = fields;
         // A JMS client would not notice that these are ignored.
         if filters.entries().any(|(_, filter)| matches!(filter.described(), Some((JMS_SELECTOR, _)))) {
             return Err(unsupported("JMS selectors are").into());
         }
-        if self.capabilities.has_symbol("topic") {
-            return Err(
-                unsupported("Subscribe to a queue that is bound to an exchange. JMS topics are").into()
-            );
-        }
-        let queue = match dynamic {
-            Some(queue) => queue.clone(),
-            None => terminus::source_queue(self.cx, &terminus::parse_address(given)?).await?,
+        let is_browser = distribution_mode == Value::Symbol("copy");
+        let address = match dynamic {
+            Some(queue) => Address::Queue(queue.declared.name.clone()),
+            None => match terminus::parse_address(given)? {
+                Address::Bare(name) if is_browser => Address::Queue(name),
+                address => address,
+            },
         };
+        let queue = terminus::source_queue(self.cx, &address).await?;
         let is_stream = queue.parsed().settings.is_stream;
-        if distribution_mode == Value::Symbol("copy") && !is_stream {
+        if is_browser && !is_stream {
             return Err(unsupported("Browsing a queue is").into());
         }
         let mut stream = StreamFilters::default();
@@ -287,7 +301,10 @@ impl StreamFilters {
             // Older clients send RabbitMQ's own filters without a descriptor.
             let (descriptor, value) = filter.parts().unwrap_or((key, filter));
             let is_valid = match (filter.described(), descriptor.text()) {
-                (Some((code, _)), _) => self.selection.add_expression(code, value),
+                (Some((code, _)), _) => self
+                    .selection
+                    .add_expression(code, value)
+                    .map_err(|error| Condition::ResourceLimitExceeded.with(error.to_string()))?,
                 (None, Some(OFFSET_FILTER)) => {
                     self.start = Some(parse_offset(value, now_ms)?);
                     true

@@ -17,6 +17,8 @@ use std::collections::VecDeque;
 
 /// The most messages that a link has on their way to storage.
 const CREDIT: u32 = 1024;
+/// As in RabbitMQ. The answers to these requests wait until all frames that have arrived are handled.
+const MANAGEMENT_CREDIT: u32 = 8;
 
 pub(super) enum Destination {
     Fixed(Address),
@@ -275,8 +277,10 @@ impl Incoming {
     ) -> Result<bool, Refusal> {
         let is_pending = self.publisher.confirms.poll(task, cx.metrics).is_pending();
         self.settle(cx, transport)?;
-        let room = CREDIT.saturating_sub(self.pending.len() as u32);
-        if room >= self.credit + CREDIT / 4 {
+        let full =
+            if matches!(self.destination, Destination::Management) { MANAGEMENT_CREDIT } else { CREDIT };
+        let room = full.saturating_sub(self.pending.len() as u32);
+        if room >= self.credit + full / 4 {
             self.credit = room;
             transport.send_flow(&mut cx.writer.out, Some(self.state()));
         }

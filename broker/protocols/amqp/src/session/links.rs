@@ -25,6 +25,8 @@ use std::sync::Arc;
 
 /// The most bytes of the annotations in the outcome `modified`.
 const ANNOTATIONS_MAX: usize = 16 << 10;
+/// While the client has not answered this many detaches, a refused link ends its session.
+const DETACHING_MAX: usize = 256;
 
 /// The buffers that the sessions of a connection share.
 #[derive(Default)]
@@ -143,6 +145,9 @@ impl Session {
                 self.links.insert(handle, Box::new(link));
                 self.busy.add(handle);
             }
+            Err(Failure::Link(refusal)) if self.detaching.len() >= DETACHING_MAX => {
+                return Err(Failure::Session(refusal));
+            }
             Err(Failure::Link(refusal)) => {
                 refuse(cx, &self.transport, request);
                 self.fail(cx, handle, refusal);
@@ -207,7 +212,8 @@ impl Session {
         });
         let half_open = || Condition::PreconditionFailed.with("the management link lacks its other half");
         let (handle, outgoing) = other_half.ok_or_else(half_open)?;
-        outgoing.add_reply(management::answer(cx, login, request.parts().1).await?)?;
+        let reply = management::answer(cx, login, request.parts().1).await?;
+        outgoing.add_reply(cx, reply)?;
         self.busy.add(handle);
         Ok(())
     }

@@ -23,6 +23,9 @@ pub(crate) fn node_name(core: &Core) -> String {
     format!("geminga@{}", core.config().cluster)
 }
 
+/// The most bytes of a request's id, which its answer repeats.
+const ID_MAX: usize = 1024;
+
 /// A status, and its encoded body.
 struct Response(u16, BytesMut);
 
@@ -83,6 +86,12 @@ pub(super) async fn answer(
     request: &[u8],
 ) -> Result<Bytes, Failure> {
     let sections = Sections::parse(request).map_err(|reason| Condition::DecodeError.with(reason))?;
+    let id = sections.head.property("message-id");
+    if id.encoded_size() > ID_MAX {
+        return Err(Condition::InvalidField
+            .with(format!("a request's message-id may have {ID_MAX} bytes"))
+            .into());
+    }
     let text = |name| sections.head.property(name).text().unwrap_or_default();
     let Response(status, body) = match route(cx, login, text("subject"), text("to"), sections.value()).await {
         Ok(response) => response,
@@ -94,7 +103,7 @@ pub(super) async fn answer(
     let status = status.to_string();
     let mut properties = [Value::Null; 6];
     properties[3] = Value::String(&status);
-    properties[5] = sections.head.property("message-id");
+    properties[5] = id;
     let mut answer = BytesMut::new();
     put_composite(&mut answer, PROPERTIES, &properties);
     put_described(

@@ -9,6 +9,7 @@ use crate::queue::{Consumer, Delivery, Event, Outcome, Token};
 use crate::sections::{Attempt, Head, Rendered, Renderer, Selection};
 use crate::wire::Fields;
 use bytes::Bytes;
+use geminga_common::budget::Permit;
 use geminga_common::metrics::Counted;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -125,7 +126,7 @@ pub(super) struct Outgoing {
     credit: u32,
     wants_drain: bool,
     wants_echo: bool,
-    replies: VecDeque<Bytes>,
+    replies: VecDeque<(Bytes, Permit)>,
     listed: ListedLink,
 }
 
@@ -160,13 +161,11 @@ impl Outgoing {
         }
     }
 
-    pub(super) fn add_reply(&mut self, reply: Bytes) -> Result<(), Refusal> {
-        if self.replies.len() == REPLIES_MAX {
-            return Err(
-                Condition::PreconditionFailed.with("the management link has no credit for its answers")
-            );
-        }
-        self.replies.push_back(reply);
+    pub(super) fn add_reply(&mut self, cx: &Context<'_>, reply: Bytes) -> Result<(), Refusal> {
+        let no_credit =
+            || Condition::PreconditionFailed.with("the management link has no credit for its answers");
+        let memory = cx.buffered.try_take(reply.len() as u64).filter(|_| self.replies.len() < REPLIES_MAX);
+        self.replies.push_back((reply, memory.ok_or_else(no_credit)?));
         Ok(())
     }
 
@@ -200,7 +199,7 @@ impl Outgoing {
                 task.waker().wake_by_ref();
                 break;
             }
-            if let Some(reply) = self.replies.pop_front() {
+            if let Some((reply, _)) = self.replies.pop_front() {
                 self.send(cx, session.transport, Rendered { start: &[], end: &reply }, &reply)?;
             } else if let Some(delivery) = self.source.as_mut().and_then(|source| source.held.pop_front()) {
                 examined += self.deliver(cx, session, delivery)?;

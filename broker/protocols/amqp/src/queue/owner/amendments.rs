@@ -52,7 +52,7 @@ fn merge(old: &[u8], new: &[u8]) -> Bytes {
 impl Amendment {
     fn apply(&self, payload: Bytes) -> Bytes {
         let message = Message::decode(&payload).filter(|_| !self.annotations.is_empty());
-        message.map(|message| annotate(&message, decode(&self.annotations))).unwrap_or(payload)
+        message.and_then(|message| annotate(&message, decode(&self.annotations))).unwrap_or(payload)
     }
 }
 
