@@ -138,7 +138,7 @@ def test_a_role_has_only_its_grants(clients: Clients, queue: str) -> None:
         reader.sender(address(queue))
     with writer.refused("unauthorized-access"):
         writer.receiver(address(queue))
-    with writer.refused("unauthorized-access"):
+    with pytest.raises(proton().utils.LinkDetached, match="unauthorized-access"):
         writer.receiver(None, dynamic=True)
     assert reader.outcomes(reader.sender(None), message(address=address(queue))) == ["REJECTED"]
     sent = [message(user, user_id=user, address=address(queue)) for user in (b"admin", b"writer")]
