@@ -9,6 +9,8 @@ import zlib
 import pulsar
 from pulsar import ConsumerType, InitialPosition, MessageId
 
+from harness.waiting import wait_until
+
 from .probe_context import error, probe, receive
 
 EARLIEST = InitialPosition.Earliest
@@ -606,12 +608,19 @@ def _(context):
         return len(receive(consumer, 3))
 
 
+def await_listed(context, name):
+    """Pulsar's list of topics can lag behind a creation."""
+    topic = f"persistent://public/default/{name}"
+    wait_until(lambda: topic in context.rest("GET", "/admin/v2/namespaces/public/default/topics")[1], f"{name} is listed")
+
+
 @probe("topics/pattern-subscription")
 def _(context):
     stem = context.name("pat")
     with context.client() as client:
         for n in range(3):
             publish(client, f"persistent://public/default/{stem}-{n}", [str(n)])
+            await_listed(context, f"{stem}-{n}")
         pattern = re.compile(f"persistent://public/default/{stem}-.*")
         consumer = client.subscribe(pattern, "s", initial_position=EARLIEST)
         return sorted(receive(consumer, 3))
@@ -623,6 +632,7 @@ def _(context):
     with context.client() as client:
         pattern = re.compile(f"persistent://public/default/{stem}-.*")
         publish(client, f"persistent://public/default/{stem}-0", ["0"])
+        await_listed(context, f"{stem}-0")
         consumer = client.subscribe(pattern, "s", initial_position=EARLIEST, pattern_auto_discovery_period=1)
         first = receive(consumer, 1)
         publish(client, f"persistent://public/default/{stem}-1", ["1"])
