@@ -201,13 +201,13 @@ SQL = [
     ("size > 1 AND p.subject LIKE 'b%'", [1]),
     ("size / 2 = 1.5 OR [odd name] IS NOT NULL", [0, 2]),
     ("colour <> 'red'", [1, 2]),
-    ("NOT (colour IN (\"red\", size + 1))", [1, 2]),
+    ('NOT (colour IN ("red", size + 1))', [1, 2]),
     ("NOT (size LIKE '1')", []),
     ("h.priority = 4 AND p.creation_time < UTC()", [1]),
     ("p.message_id = 0xFF01 OR a.size % 2 = 0", [1, 2]),
     ("size = '1' OR colour > 5", [2]),
 ]
-PROPERTIES = [
+PROPERTIES: list[tuple[str, dict[str, Any], list[int]]] = [
     ("amqp:properties-filter", {"subject": "&p:b"}, [1]),
     ("amqp:properties-filter", {"subject": "&&c"}, [2]),
     ("amqp:application-properties-filter", {"colour": "&s:ed", "size": 1.0}, [0]),
