@@ -63,7 +63,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tier, features = config.getoption("tier"), set(config.getoption("feature"))
     wanted = [test for test in items if tier_of(test) in SELECTED[tier] and (not features or features & features_of(test))]
-    if config.getoption("pulsar"):
+    if config.getoption("pulsar") or config.getoption("reference"):
         wanted = [test for test in wanted if not test.get_closest_marker("only_geminga")]
     if OBJECT_STORE:
         wanted = [test for test in wanted if not test.get_closest_marker("needs_bookies")]
