@@ -238,8 +238,9 @@ def test_stream_filters(client: Client, channel: Channel) -> None:
 
 def test_an_empty_filter_value_counts_as_none(client: Client, channel: Channel) -> None:
     stream, symbol = channel.queue(x_queue_type="stream"), proton().symbol
-    values = ["pear", "", "apple"]
-    client.send(address(stream), *(message(n, annotations={symbol("x-stream-filter-value"): it}) for n, it in enumerate(values)))
+    # RabbitMQ filters whole chunks, so each message is confirmed before the next.
+    for number, value in enumerate(["pear", "", "apple"]):
+        client.send(address(stream), message(number, annotations={symbol("x-stream-filter-value"): value}))
     wanted = {OFFSET: "first", "rabbitmq:stream-filter": "apple", "rabbitmq:stream-match-unfiltered": True}
     receiver = client.receiver(address(stream), 10, {key: described(key, value) for key, value in wanted.items()})
     assert bodies(receiver.accept(2)) == [1, 2]
