@@ -29,6 +29,7 @@ GROUPS = {
     "brokers": (r"^broker_sim::", [mark.full, mark.slow(60)]),
     "simulation": (r"^(\w+::)?(crash|protocol_sim|network_sim)::", [mark.full, mark.slow(2)]),
     "explorers": (r"^geminga_bookie_client::exploration::|^geminga_broker_wal::simulation::", [mark.full, mark.slow(2)]),
+    "tables": (r"^tidy::licences_of_the_tables", [mark.full]),
     "injected bugs": (INJECTED_BUGS, [mark.full]),
     "processes": (r"^process::", [mark.slow(5)]),
     "": (r"", [mark.slow(1.5)]),

@@ -24,7 +24,7 @@ pub use geminga_broker_cluster::{Addresses, AdvertisedListeners, Peer};
 pub use geminga_broker_gateway::coalescing::coalesce_wakeups;
 pub use geminga_broker_kafka::NamedListener;
 pub use geminga_broker_rpc as link;
-pub use geminga_broker_rules::{Config, ENTRY_OVERHEAD_MAX, OutOfRange};
+pub use geminga_broker_rules::{Config, ENTRY_OVERHEAD_MAX, OutOfRange, TablesConfig};
 pub use geminga_broker_schema::skip_versions as skip_schema_versions;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};
 pub use geminga_broker_topic::loading::{Deps, IsDiskFull, LowestEntryLimit};

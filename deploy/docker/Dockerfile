@@ -8,6 +8,8 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
     cargo build --locked --profile dist -p geminga \
     && install -Ds target/dist/geminga /out/geminga \
+    && cargo build --locked --release --manifest-path broker/tables/Cargo.toml --target-dir target/tables \
+    && install -Ds target/tables/release/geminga-tables /out/geminga-tables \
     && mkdir /out/state
 
 FROM busybox:1.37-musl AS busybox
@@ -17,7 +19,7 @@ FROM gcr.io/distroless/cc-debian12:nonroot
 # The Helm chart needs sh to derive a broker's addresses, and Compose needs wget for health checks.
 COPY --from=busybox /bin/busybox /usr/bin/sh
 COPY --from=busybox /bin/busybox /usr/bin/wget
-COPY --from=build /out/geminga /usr/bin/geminga
+COPY --from=build /out/geminga /out/geminga-tables /usr/bin/
 COPY LICENSE /usr/share/doc/geminga/copyright
 # A new named volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /out/state /var/lib/geminga

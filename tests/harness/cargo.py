@@ -22,6 +22,8 @@ UNIT_TESTS = ["test", "--no-run", "--lib", "--bins", *WORKSPACE]
 DEFAULT_TESTS = ["build", "--tests", *WORKSPACE]
 # `--tests` leaves the simulations out, even beside `--test`. The examples are programs that tests and benchmarks start.
 SIMULATIONS = ["build", "--test=*", "--examples", *WORKSPACE]
+# `geminga-tables` has a workspace of its own.
+TABLES = ["--locked", "--manifest-path=broker/tables/Cargo.toml"]
 LIST_VARIABLE = "GEMINGA_TEST_BINARIES"
 PROGRESS_INTERVAL_S = 30
 
@@ -67,6 +69,12 @@ def build(title: str, *arguments: str) -> list[Any]:
 def example(name: str) -> Path:
     build(f"build the example {name}", "build", f"--example={name}", *WORKSPACE)
     return TARGET / "debug/examples" / name
+
+
+def tables_program(is_release: bool) -> Path:
+    """A debug build includes the tests, whose features would otherwise compile Arrow a second time."""
+    artifacts = build("build geminga-tables", "build", *TABLES, "--release" if is_release else "--all-targets")
+    return Path(next(it["executable"] for it in artifacts if it["executable"] and not it["profile"]["test"]))
 
 
 def warnings(*arguments: str) -> list[str]:

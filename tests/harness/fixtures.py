@@ -49,6 +49,14 @@ def audit() -> str:
 
 
 @pytest.fixture(scope="session")
+def tables_program(long: bool) -> str:
+    """Builds `geminga-tables`, and puts it first on the PATH."""
+    program = cargo.tables_program(is_release=long)
+    os.environ["PATH"] = f"{program.parent}:{os.environ['PATH']}"
+    return str(program)
+
+
+@pytest.fixture(scope="session")
 def etcd() -> str:
     return tools.etcd()
 

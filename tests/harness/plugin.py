@@ -14,7 +14,7 @@ from .tools import TESTS, MissingTool, NotPossible
 
 pytest_plugins = ["harness.fixtures"]
 # A test that uses one of these, even through another fixture, belongs to the tier `full`.
-FULL_FIXTURES = {"etcd", "classpath", "scenario_consumer", "package_index", "s3", "mounts"}
+FULL_FIXTURES = {"etcd", "classpath", "scenario_consumer", "package_index", "s3", "mounts", "tables_program"}
 # The tiers that each value of --tier runs.
 SELECTED = {"default": {"default"}, "full": {"full"}, "all": {"default", "full"}, "long": {"default", "full", "long"}}
 # These end a test that hangs. They include the installation of its tools.

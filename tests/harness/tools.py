@@ -273,11 +273,11 @@ def install_from_npm(name: str, version: str) -> Path:
 
 
 @locked("pip")
-def install_from_pypi(name: str, version: str) -> Path:
-    """Returns the directory for PYTHONPATH."""
+def install_from_pypi(name: str, version: str, *others: str) -> Path:
+    """Returns the directory for PYTHONPATH. `others` are further requirements."""
     prefix = CACHE / f"{name}-{version}"
     if not (prefix / "complete").exists():
-        output(sys.executable, "-m", "pip", "install", "-q", "--upgrade", "--target", prefix, f"{name}=={version}")
+        output(sys.executable, "-m", "pip", "install", "-q", "--upgrade", "--target", prefix, f"{name}=={version}", *others)
         (prefix / "complete").touch()
     return prefix
 

@@ -5,6 +5,9 @@ use anyhow::{Context as _, Result};
 /// Each row has a package and the workspace packages that it may import, without their `geminga-` prefix.
 const MAY: &[(&str, &str)] = &[
     ("geminga-proto", ""),
+    ("geminga-proto-avro", ""),
+    ("geminga-proto-tables", ""),
+    ("geminga-tables", "proto-avro proto-tables"),
     ("tonic-prost-build", ""),
     ("geminga-common", "buffer-pool"),
     ("geminga-api", "common"),
@@ -16,8 +19,8 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-wal", "common bookie-client offload"),
     ("geminga-broker-dispatch", "common"),
     ("geminga-broker-backup", "common"),
-    ("geminga-broker-catalog", "common api bookie-client broker-storage"),
-    ("geminga-broker-schema", "common broker-catalog"),
+    ("geminga-broker-catalog", "common api proto-tables bookie-client broker-storage"),
+    ("geminga-broker-schema", "common proto-avro proto-tables broker-catalog"),
     ("geminga-broker-auth", "common api broker-catalog"),
     ("geminga-broker-rpc", "common"),
     ("geminga-broker-cluster", "common bookie-client broker-storage broker-catalog broker-rpc"),
@@ -25,7 +28,8 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-rules", "BASE offload broker-storage"),
     ("geminga-broker-topic", "BASE STORAGE"),
     ("geminga-broker-gateway", "BASE STORAGE proto broker-topic"),
-    ("geminga-broker-node", "BASE STORAGE proto broker-topic broker-gateway"),
+    ("geminga-broker-iceberg", "BASE offload proto-tables broker-topic"),
+    ("geminga-broker-node", "BASE STORAGE proto broker-topic broker-gateway broker-iceberg"),
     // These protocols have the semantics of logs, and use topics directly on their owners.
     ("geminga-broker-pulsar", "BASE proto broker-gateway broker-topic"),
     ("geminga-broker-kafka", "BASE proto broker-gateway broker-topic"),
@@ -36,14 +40,17 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-broker-rocketmq", "BASE proto broker-gateway"),
     (
         "geminga-broker-admin",
-        "BASE STORAGE proto broker-topic broker-gateway broker-node broker-websocket broker-amqp",
+        "BASE STORAGE proto broker-topic broker-gateway broker-iceberg broker-node broker-websocket broker-amqp",
     ),
     (
         "geminga-broker",
         "BASE STORAGE proto broker-topic broker-gateway broker-node broker-pulsar broker-kafka \
          broker-mqtt broker-amqp broker-nsq broker-rocketmq broker-admin",
     ),
-    ("geminga-recovery", "common bookie-client offload broker-storage broker-wal broker-catalog"),
+    (
+        "geminga-recovery",
+        "common bookie-client offload broker-storage broker-wal broker-catalog broker-iceberg proto-tables",
+    ),
     (
         "geminga-sim",
         "BASE proto bookie broker-storage broker-topic broker-gateway broker-node broker-pulsar broker-kafka \

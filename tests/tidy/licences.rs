@@ -5,16 +5,12 @@
 use anyhow::{Context as _, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the violations of `deny.toml` in the output of `cargo metadata`.
-pub(crate) fn check(metadata: &serde_json::Value, deny: &toml::Table) -> Result<Vec<String>> {
-    let packages = metadata["packages"].as_array().context("metadata lists packages")?;
+/// Returns the packages, from `cargo metadata`, whose licence or source `deny.toml` does not allow.
+pub(crate) fn forbidden(packages: &[serde_json::Value], deny: &toml::Table) -> Result<Vec<String>> {
     let allowed = names(deny, "licenses", "allow").context("deny.toml allows licences")?;
-    let skipped = names(deny, "bans", "skip").context("deny.toml has a skip list")?;
     let mut found = Vec::new();
-    let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for package in packages {
         let name = package["name"].as_str().context("a package has a name")?;
-        versions.entry(name).or_default().insert(package["version"].as_str().unwrap_or_default());
         let licence = package["license"].as_str().unwrap_or("none");
         if !permits(licence, &allowed) {
             found.push(format!("{name}: licence {licence} is not allowed"));
@@ -24,6 +20,18 @@ pub(crate) fn check(metadata: &serde_json::Value, deny: &toml::Table) -> Result<
             found.push(format!("{name}: comes from {source:?}"));
         }
     }
+    Ok(found)
+}
+
+/// Returns the packages that have several versions but are not on the skip list, or the reverse.
+pub(crate) fn duplicates(packages: &[serde_json::Value], deny: &toml::Table) -> Result<Vec<String>> {
+    let skipped = names(deny, "bans", "skip").context("deny.toml has a skip list")?;
+    let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for package in packages {
+        let name = package["name"].as_str().context("a package has a name")?;
+        versions.entry(name).or_default().insert(package["version"].as_str().unwrap_or_default());
+    }
+    let mut found = Vec::new();
     for (name, versions) in versions {
         if (versions.len() > 1) != skipped.contains(name) {
             found.push(format!("{name}: {versions:?}, and deny.toml's skip list says otherwise"));

@@ -167,16 +167,35 @@ fn lock_file_is_committed_and_generated_code_is_not() -> Result<()> {
     none("generated", &found)
 }
 
-#[test]
-fn licences_and_duplicates_are_as_deny_toml_says() -> Result<()> {
+/// The packages of the workspace in a directory, with their dependencies.
+fn packages(directory: &str, flags: &[&str]) -> Result<Vec<serde_json::Value>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
-        .args(["metadata", "--locked", "--offline", "--format-version", "1"])
+        .args(["metadata", "--locked", "--format-version", "1"])
         .args(["--filter-platform", "x86_64-unknown-linux-gnu"])
-        .current_dir(root())
+        .args(flags)
+        .current_dir(root().join(directory))
         .output()?;
     ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
-    let found =
-        licences::check(&serde_json::from_slice(&output.stdout)?, &toml::from_str(&read("deny.toml")?)?)?;
-    none("dependencies", &found)
+    let mut metadata: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    Ok(serde_json::from_value(metadata["packages"].take())?)
+}
+
+#[test]
+fn licences_and_duplicates_are_as_deny_toml_says() -> Result<()> {
+    let packages = packages(".", &["--offline"])?;
+    let deny = toml::from_str(&read("deny.toml")?)?;
+    none(
+        "dependencies",
+        &[licences::forbidden(&packages, &deny)?, licences::duplicates(&packages, &deny)?].concat(),
+    )
+}
+
+/// It may download crates. Arrow and Iceberg choose their own versions, so duplicates are allowed here.
+#[test]
+fn licences_of_the_tables_program_are_allowed() -> Result<()> {
+    none(
+        "dependencies",
+        &licences::forbidden(&packages("broker/tables", &[])?, &toml::from_str(&read("deny.toml")?)?)?,
+    )
 }

@@ -9,6 +9,8 @@ from harness import cargo, tools
 from harness.processes import run
 
 pytestmark = pytest.mark.feature("lint")
+# `.ci/run` builds with clippy as the compiler, so there the tests only read the warnings of that build.
+LINTER = "build" if os.environ.get("RUSTC_WORKSPACE_WRAPPER", "").endswith("/compile-and-lint") else "clippy"
 
 
 @pytest.mark.feature("format")
@@ -16,17 +18,17 @@ def test_format() -> None:
     if not tools.succeeds("cargo", "fmt", "--version"):
         raise tools.MissingTool("rustfmt is not installed")
     run("cargo", "fmt", "--all", "--check")
+    run("cargo", "fmt", "--manifest-path=broker/tables/Cargo.toml", "--check")
 
 
 @pytest.mark.full
 @pytest.mark.slow(10)
 def test_rust() -> None:
-    """`.ci/run` builds with clippy as the compiler, so there this test only reads the warnings of that build."""
-    is_linted = os.environ.get("RUSTC_WORKSPACE_WRAPPER", "").endswith("/compile-and-lint")
     # Without the test features, other code may be unused.
     found = cargo.warnings(*cargo.SERVER)
     for _, *targets in (cargo.DEFAULT_TESTS, cargo.SIMULATIONS):
-        found += cargo.warnings("build" if is_linted else "clippy", *targets)
+        found += cargo.warnings(LINTER, *targets)
+    found += cargo.warnings(LINTER, "--all-targets", *cargo.TABLES)
     assert not found, "".join(dict.fromkeys(found))
 
 

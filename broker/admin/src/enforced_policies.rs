@@ -41,6 +41,7 @@ pub(super) const NAMESPACE: &[&str] = &[
     "subscriptionDispatchRate",
     "subscriptionExpirationTime",
     "subscriptionTypesEnabled",
+    "table",
 ];
 
 /// The enforced topic policies, each named by the last segment of its REST path.
@@ -74,4 +75,5 @@ pub(super) const TOPIC: &[&str] = &[
     "subscriptionDispatchRate",
     "subscriptionExpirationTime",
     "subscriptionTypesEnabled",
+    "table",
 ];

@@ -7,6 +7,7 @@ mod offload;
 mod replication;
 mod storage;
 mod stored;
+mod tables;
 mod tenants;
 mod topics;
 mod transactions;
@@ -51,6 +52,7 @@ async fn collect(rest: &Rest) -> Page {
         let (stats, groups) = tokio::join!(rest.backend.stats_of(loaded), rest.backend.0.groups().local());
         stored::add(&mut page, &labels, rest, &stats, &unloaded);
         topics::add(&mut page, &labels, &stats, rest.metrics_level);
+        tables::add(&mut page, &labels, rest, |topic| visible.contains(topic.tenant()));
         let groups = groups.iter().filter(|(namespace, _)| visible.contains(namespace.tenant()));
         groups::add(&mut page, &labels, groups, rest.metrics_level);
         let mut usage = rest.backend.1.tenant_usage_on_broker();
@@ -75,6 +77,7 @@ fn render(
     topics::add_broker(&mut page, &labels, stats);
     tenants::add(&mut page, &labels, &rest.backend.1.tenant_usage_on_broker());
     groups::add(&mut page, &labels, groups.iter(), rest.metrics_level);
+    tables::add(&mut page, &labels, rest, |_| true);
     transactions::add(&mut page, &labels, stats);
     rest.backend.0.add_metrics(&mut page, &labels);
     offload::add_broker(&mut page, &labels, rest);

@@ -291,6 +291,19 @@ impl<A: Reply, B: Reply> Reply for Either<A, B> {
     }
 }
 
+/// A JSON object that is already encoded.
+pub(super) struct RawJson(pub(super) axum::body::Bytes);
+
+impl Reply for RawJson {
+    fn into_response(self) -> RestResult<HttpResponse> {
+        Ok(with_type(StatusCode::OK, JSON, self.0))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        Json::<serde_json::Value>::responses()
+    }
+}
+
 /// A stored message: the payload as the body, the metadata as headers.
 pub(super) struct Payload(pub(super) HttpResponse);
 

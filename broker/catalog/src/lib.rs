@@ -95,6 +95,7 @@ pub use registry::restores::{RestoreRecord, Restores};
 pub use registry::secret_records::SecretRecords;
 pub use registry::settings::{BrokerSettings, SettingError, SettingRecords};
 pub use registry::sweep::{Deleted, Sweep, Sweeper};
+pub use registry::tables::{DroppedTable, TableRecord, TableRecords, TableStore};
 pub use registry::topics::Deletion;
 pub use secrets::{Encrypted, MissingKey, Secret, SecretKeys};
 pub use tenant_limit::TenantLimit;

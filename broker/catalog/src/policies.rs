@@ -136,6 +136,8 @@ policies! {
     /// The zone whose brokers serve the namespace while it has any.
     #[serde(rename = "preferredZone")]
     preferred_zone: String = "Option::deserialize",
+    /// The Iceberg tables of the namespace's topics.
+    table: geminga_api::tables::TablePolicy = "Option::deserialize",
     /// Whether dispatch waits when acknowledgement state cannot be stored.
     #[serde(rename = "dispatcherPauseOnAckStatePersistentEnabled")]
     dispatcher_pause_on_ack_state_persistent: bool = "Option::deserialize",
@@ -267,6 +269,7 @@ impl Default for Policies {
             resource_group_name: None,
             namespace_anti_affinity_group: None,
             preferred_zone: None,
+            table: None,
             dispatcher_pause_on_ack_state_persistent: None,
             auth_policies: AuthPolicies::default(),
             acls: Acls::default(),

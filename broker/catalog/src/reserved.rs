@@ -62,6 +62,15 @@ pub const AMQP_SUBSCRIPTION: &str = "__amqp";
 /// The subscription of RocketMQ's undecided half messages. It never expires.
 pub const ROCKETMQ_SUBSCRIPTION: &str = "__rocketmq";
 
+/// The subscription that keeps messages until they are in the topic's Iceberg table. It never expires.
+pub const TABLE_SUBSCRIPTION: &str = "__geminga-table";
+
+/// Whether a subscription copies its topic to another cluster or into a table. Lists, stats and limits leave those out.
+#[must_use]
+pub fn is_copying(subscription: &str) -> bool {
+    subscription == TABLE_SUBSCRIPTION || crate::clusters::is_replicator(subscription)
+}
+
 /// The name of the consumer that stands for all clients of an NSQ channel or RocketMQ group.
 pub const LEASE_CONSUMER: &str = "geminga-leases";
 

@@ -109,6 +109,9 @@ pub struct TopicPolicies {
     /// Whether dispatch waits when acknowledgement state cannot be stored. It always does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dispatcher_pause: Option<bool>,
+    /// The topic's Iceberg table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub table: Option<geminga_api::tables::TablePolicy>,
 }
 
 /// The stored policies and properties of a topic.

@@ -16,6 +16,7 @@ use geminga_broker_cluster::placement::requests::Status;
 use geminga_broker_cluster::placement::{BrokerLoad, BundleError};
 use geminga_broker_gateway::cluster::Cluster;
 use geminga_broker_gateway::{Core, Internals, Owners};
+use geminga_broker_iceberg::Tables;
 use geminga_broker_rules::Config;
 use geminga_broker_topic::loading::{Deps, Plugins, Topics};
 use geminga_broker_topic::quota;
@@ -39,6 +40,7 @@ pub struct Node {
     cluster: Arc<Cluster>,
     pub(crate) balancing: Arc<Balancing>,
     pub(crate) usage: Arc<UsageTracker>,
+    tables: Arc<Tables>,
     health: HealthCheck,
     _owners: Arc<Owners>,
     in_cluster: bool,
@@ -69,6 +71,7 @@ impl Node {
             });
             Ok(Arc::new(Self {
                 health: HealthCheck::new(topics.storage.clone()),
+                tables: Tables::new(topics.clone(), core.rpc().clone()),
                 _owners: Owners::start(&core),
                 core,
                 topics,
@@ -92,7 +95,9 @@ impl Node {
         maintenance::start(&self.topics, &self.usage, self.in_cluster, self.bookies_settled.clone());
         self.cluster.start_repair();
         let cluster = self.cluster.clone();
-        maintenance::start_logs(&self.topics, move || cluster.repairs().is_none_or(|repairs| repairs.leader));
+        let is_leader_or_alone = move || cluster.repairs().is_none_or(|repairs| repairs.leader);
+        self.tables.start(is_leader_or_alone.clone());
+        maintenance::start_logs(&self.topics, is_leader_or_alone);
         if self.balancing.in_cluster() {
             let cluster = self.cluster.clone();
             let is_leader = move || cluster.repairs().is_some_and(|repairs| repairs.leader);
@@ -129,6 +134,11 @@ impl Node {
             tracing::warn!("the metadata store did not revoke the lease in time; it will expire by itself");
         }
         in_time
+    }
+
+    /// The Iceberg tables of topics.
+    pub fn tables(&self) -> &Arc<Tables> {
+        &self.tables
     }
 
     /// The steps of a backup.

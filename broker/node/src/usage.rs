@@ -5,7 +5,7 @@
 //! other brokers, so a quiet tenant causes no work.
 
 use geminga_api::quotas::{Activity, StorageActivity, TenantUsage};
-use geminga_broker_catalog::{Changes, Namespaces, RecordCache, Scope, decode, encode};
+use geminga_broker_catalog::{Changes, Namespaces, RecordCache, Scope, TableRecords, decode, encode};
 use geminga_broker_cluster::ownership::orphans;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_topic::TopicHandle;
@@ -73,6 +73,9 @@ impl UsageTracker {
             Scope::Namespace(namespace) => Some(namespace.tenant().clone()),
             Scope::Cluster | Scope::Topic(_) => None,
         });
+        TableRecords(this.namespaces())
+            .changes()
+            .forward(&this.changed, |topic| Some(topic.tenant().clone()));
         let context = Arc::downgrade(&this.topics.context);
         let declared =
             move |tenant: &TenantName| context.upgrade().map_or(0, |it| it.quotas.storage.declared(tenant));
@@ -259,6 +262,7 @@ impl UsageTracker {
                 }
             }
         }
+        quotas.storage.set_tables(tenant, TableRecords(self.namespaces()).bytes_of(tenant));
         quotas.storage.retain(tenant, |bundle| existing.contains(bundle) || boundaries.contains(bundle));
         quotas.set_elsewhere(tenant, elsewhere.connections);
         (elsewhere, storage)

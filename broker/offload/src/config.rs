@@ -71,7 +71,7 @@ pub struct Config {
     pub part_size: ByteSize,
     /// Block compression: `none` or `zstd`. Default `none`, because most producers already compress.
     pub compression: Compression,
-    /// Omit topic names from objects. Default false. Object keys never contain names. With this set, `geminga
+    /// Omit topic names from objects. Default false. The keys of ledgers never contain names. With this set, `geminga
     /// admin storage rebuild` cannot recover topic names from the bucket.
     pub hide_names: bool,
     /// Size of the in-memory block cache, shared by all topics. Default 192 MiB, at least 16 MiB. The default

@@ -1,7 +1,7 @@
 //! Object keys: `{cluster}/{yyyymm}/{hash}/{topic id}/{ledger}-{attempt}`.
 //!
-//! Keys contain no tenant or topic name. They are derived from immutable values, so the topic record does not
-//! have to store them.
+//! These keys contain no tenant or topic name. They are derived from immutable values, so the topic record does not
+//! have to store them. The files of an Iceberg table are below `{cluster}/tables/{tenant}/{table id}`.
 
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::{LedgerId, TopicId};
@@ -58,9 +58,25 @@ pub fn identity(cluster: &str) -> String {
 /// Returns the prefix of all keys of a cluster, without the trailing slash.
 #[must_use]
 pub fn cluster_prefix(cluster: &str) -> String {
-    // The operator chooses the cluster name, so escape characters that are unsafe in a key.
+    escaped(cluster)
+}
+
+/// Escapes the characters of a name that are unsafe in a key.
+fn escaped(name: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    cluster.chars().map(|c| if plain(c) { c.to_string() } else { format!("={:x}", c as u32) }).collect()
+    name.chars().map(|c| if plain(c) { c.to_string() } else { format!("={:x}", c as u32) }).collect()
+}
+
+/// Returns the prefix of the files of all tables, with the trailing slash.
+#[must_use]
+pub fn tables_prefix(cluster: &str) -> String {
+    format!("{}/tables/", cluster_prefix(cluster))
+}
+
+/// Returns the prefix of a table's files, without the trailing slash. A bucket's policy can grant a tenant its own.
+#[must_use]
+pub fn table(cluster: &str, tenant: &str, id: u64) -> String {
+    format!("{}{}/{id:016x}", tables_prefix(cluster), escaped(tenant))
 }
 
 /// The fields of a parsed object key.

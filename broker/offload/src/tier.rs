@@ -355,6 +355,14 @@ impl Tier {
         &self.of(tenant).config
     }
 
+    /// A store with its settings, for files that this crate does not know.
+    ///
+    /// # Errors
+    /// This broker's configuration lacks it.
+    pub fn store(&self, name: StoreName) -> Result<(&Arc<dyn BlobStore>, &Config), BlobError> {
+        self.stores.get(&name).map(|it| (&it.blobs, &it.config)).ok_or(BlobError::NotConfigured(name))
+    }
+
     /// Uploads ledgers to a tenant's store.
     #[must_use]
     pub fn offloader(&self, tenant: &str) -> &Offloader {

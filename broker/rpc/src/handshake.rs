@@ -45,6 +45,9 @@ pub enum Service {
     /// Likewise to coordinators. These wait for topics, so a shared limit could deadlock.
     #[serde(rename(serialize = "control"))]
     Coordinators,
+    /// Likewise for commits to Iceberg tables, which wait for an object store.
+    #[serde(rename(serialize = "control"))]
+    Tables,
 }
 
 /// A broker's certificates for the link.

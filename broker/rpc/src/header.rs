@@ -28,6 +28,7 @@ pub enum Kind {
     WalDrain,
     Unreadable,
     PulsarGroup,
+    TableCommit,
 }
 
 /// A client that a broker has authenticated. It is believed without proof, so accept it only from the link.

@@ -122,6 +122,50 @@ pub struct Config {
     pub capacity_millicores: u32,
     /// Load balancing between the brokers of a cluster. The settings of the leader apply.
     pub balancer: BalancerConfig,
+    /// The [Iceberg tables](../operations/tables.md) of topics. Set the same values on all brokers.
+    pub tables: TablesConfig,
+}
+
+/// The settings of Iceberg tables.
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TablesConfig {
+    /// The program `geminga-tables`. If empty, it is looked for beside this program, and then on the `PATH`.
+    pub program: PathBuf,
+    /// The most tables whose messages this broker converts at a time, 2 to 256. As many can commit, and half as many are
+    /// compacted. One tenant gets half of each.
+    pub jobs_max: u64,
+    /// Seconds for which queries can still read a replaced snapshot, 1 to 31536000. It must exceed twice the longest job,
+    /// because unused files of this age are deleted.
+    pub snapshot_age_s: u64,
+    /// The URL of an external REST catalog for new tables, without `/v1`. If empty, the built-in catalog has them.
+    #[serde(deserialize_with = "deserialize_http_url")]
+    pub catalog_url: String,
+    /// The warehouse in that catalog, if it needs one.
+    pub catalog_warehouse: String,
+    /// File with a bearer token for that catalog, or with `CLIENT_ID:SECRET` if `catalog_oauth_url` is set. It is read for
+    /// each use.
+    pub catalog_credential_file: PathBuf,
+    /// The OAuth 2 endpoint that exchanges the client's credentials for a token.
+    #[serde(deserialize_with = "deserialize_http_url")]
+    pub catalog_oauth_url: String,
+    /// The scope of that token.
+    pub catalog_oauth_scope: String,
+}
+
+impl Default for TablesConfig {
+    fn default() -> Self {
+        Self {
+            program: PathBuf::new(),
+            jobs_max: 4,
+            snapshot_age_s: 6 * 3600,
+            catalog_url: String::new(),
+            catalog_warehouse: String::new(),
+            catalog_credential_file: PathBuf::new(),
+            catalog_oauth_url: String::new(),
+            catalog_oauth_scope: "catalog".to_owned(),
+        }
+    }
 }
 
 fn deserialize_optional_name<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
@@ -133,10 +177,19 @@ fn deserialize_optional_name<'de, D: serde::Deserializer<'de>>(from: D) -> Resul
 
 fn deserialize_http_urls<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     let urls = Vec::<String>::deserialize(from)?;
-    match urls.iter().find(|url| !url.starts_with("http://") && !url.starts_with("https://")) {
-        Some(url) => Err(serde::de::Error::custom(format!("{url:?} must start with http:// or https://"))),
-        None => Ok(urls),
+    urls.into_iter().map(http_url).collect()
+}
+
+/// It may be empty.
+fn deserialize_http_url<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    String::deserialize(from).and_then(|url| if url.is_empty() { Ok(url) } else { http_url(url) })
+}
+
+fn http_url<E: serde::de::Error>(url: String) -> Result<String, E> {
+    if url.starts_with("http://") || url.starts_with("https://") {
+        return Ok(url);
     }
+    Err(E::custom(format!("{url:?} must start with http:// or https://")))
 }
 
 /// A storage class.
@@ -194,6 +247,7 @@ impl Default for Config {
             transaction_timeout_max_ms: 86_400_000,
             metrics_level: MetricsLevel::Topic,
             balancer: BalancerConfig::default(),
+            tables: TablesConfig::default(),
         }
     }
 }
@@ -277,6 +331,8 @@ impl Config {
             2_592_000_000,
             "1000 to 2592000000",
         )?;
+        check("tables.jobs_max", self.tables.jobs_max, 2, 256, "2 to 256")?;
+        check("tables.snapshot_age_s", self.tables.snapshot_age_s, 1, 31_536_000, "1 to 31536000")?;
         let it = &self.balancer;
         check("balancer.interval_ms", it.interval_ms, 100, 600_000, "100 to 600000")?;
         check("balancer.tolerance_percent", it.tolerance_percent, 5, 90, "5 to 90")?;

@@ -33,7 +33,7 @@ pub mod transaction;
 
 pub use bounds::Bounds;
 pub use client::{BrokerClient, Client};
-pub use config::{Config, ENTRY_OVERHEAD_MAX, MetricsLevel, OutOfRange, SERVER_VERSION};
+pub use config::{Config, ENTRY_OVERHEAD_MAX, MetricsLevel, OutOfRange, SERVER_VERSION, TablesConfig};
 pub use error::TopicError;
 pub use escaped_names::escaped_topic;
 pub use message_estimate::MessageEstimate;

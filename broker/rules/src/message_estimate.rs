@@ -4,7 +4,7 @@ use geminga_broker_storage::cursor::{AckState, Log};
 use geminga_common::ids::{EntryId, Position};
 
 /// A number of messages.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MessageEstimate {
     /// The number.
     pub messages: u64,

@@ -8,7 +8,7 @@ use crate::quota::Quotas;
 use crate::table;
 use crate::unloaded_stats::UnloadedStats;
 use crate::watched_holds::WatchedHolds;
-use geminga_broker_catalog::{BackupHolds, Namespaces};
+use geminga_broker_catalog::{BackupHolds, Changes, Namespaces};
 use geminga_broker_rules::Config;
 use geminga_broker_rules::format::EntryFormats;
 use geminga_broker_rules::policies::PolicyResolver;
@@ -90,6 +90,8 @@ pub struct TopicContext {
     pub unloaded: UnloadedStats,
     /// The topics that may keep entries which no reader wants.
     pub holds: WatchedHolds,
+    /// The loaded topics and partitions that have asked to be copied into their Iceberg tables.
+    pub table_copies: Changes<TopicName>,
     /// An id of this broker process, unique for each start of any broker in the cluster.
     pub boot: u64,
     pub(crate) ids: AtomicU64,

@@ -5,7 +5,7 @@
 
 use super::access_mode::AccessMode;
 pub use super::storage_rates::StorageRates;
-use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::reserved::is_copying;
 use geminga_broker_dispatch::{ConsumerKey, DispatcherStats, SubscriptionType, WaitReason};
 use geminga_broker_rules::MessageEstimate;
 pub use geminga_broker_rules::policies::Exceeded;
@@ -37,6 +37,7 @@ pub struct Snapshot {
     /// Includes the subscriptions of replicators.
     pub subscriptions: Vec<SubscriptionSnapshot>,
     pub replicators: Vec<ReplicatorSnapshot>,
+    pub table: Option<TableSnapshot>,
     pub quota: QuotaSnapshot,
     pub offload: OffloadSnapshot,
     pub compaction: CompactionSnapshot,
@@ -51,9 +52,9 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The subscriptions that do not belong to replicators.
+    /// The subscriptions that belong neither to replicators nor to a table.
     pub fn user_subscriptions(&self) -> impl Iterator<Item = &SubscriptionSnapshot> {
-        self.subscriptions.iter().filter(|sub| !is_replicator(sub.name.as_str()))
+        self.subscriptions.iter().filter(|sub| !is_copying(sub.name.as_str()))
     }
 
     /// The stable name of the reason why publishing is blocked or slowed, if it is.
@@ -64,6 +65,16 @@ impl Snapshot {
         let throttled = self.publishing.throttled_by.map(RateScope::publish_limit);
         full.or(self.quota.exceeded.map(Exceeded::name)).or(storage).or(throttled)
     }
+}
+
+/// The copy of a topic into its Iceberg table.
+#[derive(Clone, Debug)]
+pub struct TableSnapshot {
+    pub commit_interval_ms: u64,
+    pub lag: MessageEstimate,
+    /// How long the oldest message has waited.
+    pub lag_ms: u64,
+    pub error: Option<String>,
 }
 
 /// The limits and retention rules in effect on a topic. A limit of `None` or 0 is no limit.

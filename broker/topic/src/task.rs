@@ -248,6 +248,7 @@ impl TopicTask {
         // Wake the task once, so that it applies retention and offload policies even if no client ever comes.
         self.mailbox.put(Message::PoliciesChanged);
         replication::reconcile(&mut self.subscriptions, &mut self.topic);
+        subscriptions::table_copy::reconcile(&mut self.subscriptions, &mut self.topic);
         while self.phase != Phase::Ended {
             let now = self.topic.now();
             self.subscriptions.end_turn(&self.topic, now);
@@ -360,6 +361,7 @@ impl TopicTask {
         }
         self.parts.offloader.reconsider();
         self.parts.publisher.policies_changed(&mut self.topic);
+        subscriptions::table_copy::reconcile(&mut self.subscriptions, &mut self.topic);
         self.parts.retention.trim(&mut self.topic, &self.subscriptions);
         self.topic.outflow.configure(&self.topic.policies, self.topic.context.clock.mono());
         self.subscriptions.policies_changed(&self.topic);

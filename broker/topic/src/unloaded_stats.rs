@@ -52,7 +52,7 @@ pub struct UnloadedTopic {
     pub view_bytes: u64,
     /// The part of `storage_bytes` that is in the object store.
     pub offloaded_bytes: u64,
-    /// Its subscriptions, without those of replicators.
+    /// Its subscriptions, without those of replicators and of a table.
     pub subscriptions: Box<[StoredBacklog]>,
     /// When the topic must be loaded to apply its policies, in milliseconds since 1970.
     pub(crate) due_ms: Option<u64>,

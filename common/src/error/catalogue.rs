@@ -235,6 +235,15 @@ codes! {
     4029 DISK_CACHE_FAILED: "the offload disk cache failed", pulsar 0, http 500, grpc 13,
         retry true, advice "Check the disk of `offload.disk_cache_dir`. Reads continue from the object \
         store.";
+    4030 TABLE_FAILED: "a job on an Iceberg table failed", pulsar 2, http 503, grpc 14,
+        retry true, advice "The broker repeats the job, and the messages wait in the topic. If it keeps failing, \
+        correct the cause that the message names. See [Tables](../operations/tables.md#failures).";
+    4031 TABLE_CATALOG_FAILED: "the external Iceberg catalog failed", pulsar 2, http 503, grpc 14,
+        retry true, advice "Check the catalog, `tables.catalog_url` and its credentials. The messages wait in \
+        the topic meanwhile.";
+    4032 TABLE_MISSED_MESSAGES: "messages were removed before they reached a table", pulsar 2, http 500, grpc 15,
+        retry false, advice "A TTL, an evicting quota or a truncation was faster than the copy, or the table was \
+        disabled. Give the topic a retention that outlasts such a delay.";
     5001 METADATA_UNAVAILABLE: "the metadata store is unavailable", pulsar 1, http 503, grpc 14,
         retry true, advice "Check that etcd is running and has a leader, that `metadata.url` lists its \
         client URLs, and that the user has the permissions in [Running etcd](../operations/etcd.md).";
@@ -324,6 +333,8 @@ codes! {
         that the message names with a good copy, or use another backup.";
     6018 CLUSTER_LEVEL_TOO_LOW: "the cluster level is too low for this build", pulsar 0, http 500, grpc 9,
         retry false, advice "Raise the level to 7. See [Upgrades](../operations/upgrades.md#upgrade-from-below-level-7).";
+    6019 TABLES_PROGRAM_MISSING: "the program geminga-tables is missing or of another release", pulsar 0, http 412, grpc 9,
+        retry false, advice "Install it on every broker. See [Tables](../operations/tables.md#install).";
     7001 AUTHENTICATION: "authentication failed", pulsar 3, http 401, grpc 16,
         retry false, advice "The message says what is wrong with the credentials. See \
         [Security](../operations/security.md).";

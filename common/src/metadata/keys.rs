@@ -34,6 +34,7 @@
 //! | `pt/{tenant}/{ns}/{topic}` | partition count |
 //! | `np/{tenant}/{ns}/{topic}` | the existence of a non-persistent topic that is not partitioned |
 //! | `tp/{tenant}/{ns}/{topic}` | policies and properties of one topic, shared by its partitions |
+//! | `tbl/{tenant}/{ns}/{topic}`, `dtb/{id}` | a topic's Iceberg table; a dropped table, until its files are deleted |
 //! | `cl/{tenant}/{ns}/{range}` | ledgers of a bundle's cursor log |
 //! | `t/{tenant}/{ns}/{hash}/{topic}` | a topic; ordered by hash, so that a bundle is a key range |
 //! | `ts/{topic id}/{page}` | a page of a topic's ledger list |
@@ -70,6 +71,7 @@ mod logins;
 mod namespaces;
 mod nodes;
 mod storage;
+mod tables;
 mod topics;
 mod wal;
 

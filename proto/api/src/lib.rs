@@ -28,6 +28,7 @@ pub mod scalable;
 pub mod schemas;
 pub mod stats;
 pub mod support;
+pub mod tables;
 pub mod tenants;
 pub mod transactions;
 pub mod users;

@@ -37,6 +37,9 @@ impl<M> TopicStats<M> {
         if self.offload_wait_reason.is_none() {
             self.offload_wait_reason.clone_from(&part.offload_wait_reason);
         }
+        if let Some(lag) = &part.table {
+            self.table.get_or_insert_default().add(lag);
+        }
         self.publish_rate_limited_times += part.publish_rate_limited_times;
         self.earliest_msg_publish_time_in_backlogs =
             earliest(self.earliest_msg_publish_time_in_backlogs, part.earliest_msg_publish_time_in_backlogs);

@@ -72,6 +72,9 @@ pub struct TopicStats<M = ()> {
     /// Geminga extension: why a due offload, or the deletion of its bookie copies, is delayed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offload_wait_reason: Option<String>,
+    /// Geminga extension: present while the topic is copied into an Iceberg table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub table: Option<crate::tables::TableLag>,
     /// Geminga extension: present if consumer groups read the topic and it has no retention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_warning: Option<String>,

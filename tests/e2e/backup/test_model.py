@@ -10,12 +10,13 @@ from urllib.error import HTTPError
 
 import pytest
 
+from e2e.tables.table import Table
 from harness.waiting import wait_until
 
 from .case import FOREVER, Case
 from .deployments import ClusterDeployment, deployment
 
-# The first has infinite retention. The second keeps only the backlog of its subscription.
+# The first has infinite retention and a table. The second keeps only the backlog of its subscription.
 TOPICS = ["kept", "consumed"]
 WEIGHTS = {
     "publish": 8,
@@ -31,12 +32,17 @@ WEIGHTS = {
     "prune": 1,
     "damage": 1,
     "restart_bookie": 1,
+    "query": 2,
+    "drop_table": 1,
 }
-# Release 0.3 gets a wrong result in each of these.
+ENDING = ["roll_back", "publish", "query", "back_up", "restore"]
+# Release 0.3 gets a wrong result in the first three.
 KNOWN = {
     "mixed_histories": "publish snapshot publish back_up roll_back publish publish back_up restore",
     "offloaded_since": "publish offload publish snapshot publish offload roll_back",
     "deleted_cursor_log": "publish acknowledge restart_bookie restart acknowledge roll_back",
+    "table_ahead_of_its_topic": "publish snapshot publish query roll_back publish query",
+    "table_dropped_since": "publish query snapshot drop_table publish roll_back publish query",
 }
 
 
@@ -62,6 +68,9 @@ class Operator:
         self.topics = {}
         self.backups = {}  # The topics in each backup that is known to be whole.
         self.saved = None  # The latest snapshot, and the topics then. Later messages are added as optional.
+        self.table = Table.of(self.server, f"{case.name}/kept")
+        self.in_table = set()  # What a query has found in the current table.
+        self.is_table_saved = False  # Whether the latest snapshot knows the current table.
         for name in TOPICS:
             self._create(name)
 
@@ -69,7 +78,27 @@ class Operator:
         self.case.client.subscribe(f"{self.case.name}/{name}", "s").close()
         if name == "kept":
             self.case.rest("POST", f"persistent/{self.case.name}/{name}/retention", FOREVER)
+            self._create_table()
         self.topics[name] = Topic()
+
+    def _create_table(self):
+        self.table.enable()
+        self.in_table, self.is_table_saved = set(), False
+
+    def _query(self, table, required):
+        """Returns the numbers in a table, once it has those that are required. None may be there twice."""
+        found = []
+
+        def has_all():
+            found[:] = [int(row["value"]) for row in table.rows()] if table.status()["rows"] else []
+            return required <= set(found) and not table.status()["lagMessages"]
+
+        try:
+            wait_until(has_all, "the table has caught up")
+        except AssertionError:
+            pytest.fail(f"the table lacks {sorted(required - set(found))}: {table.status()}")
+        assert len(found) == len(set(found)), f"the table has duplicates: {sorted(found)}"
+        return set(found)
 
     def _release(self, name, numbers, may_be_deleted):
         """A rollback undoes no deletion, and may keep an acknowledgement."""
@@ -139,9 +168,21 @@ class Operator:
         self.case.restore_copy("--overwrite", f"--backup={backup}")
         for name, topic in self.backups[backup].items():
             topic.check(self.case.numbers(self.case.copy, topic=name), f"the restored topic {name}")
+        restored = set(self.case.numbers(self.case.copy, topic="kept"))
+        assert self._query(Table.of(self.server, f"{self.case.copy}/kept"), restored) == restored
+
+    def query(self):
+        """A table keeps its rows when its topic is truncated or rolled back."""
+        self.in_table = self._query(self.table, self.in_table | set(self.case.numbers(self.case.name, topic="kept")))
+
+    def drop_table(self):
+        self.table.call("POST", "table", {"enabled": False})
+        self.table.call("DELETE", "icebergTable")
+        self._create_table()
 
     def snapshot(self):
         self.saved = (self.server.snapshot(), copy.deepcopy(self.topics))
+        self.is_table_saved = True
 
     def restart_bookie(self):
         """Takes a snapshot while the open ledgers have a second fragment."""
@@ -162,6 +203,7 @@ class Operator:
         snapshot, self.topics = self.saved
         self.saved = None
         self.server.roll_back(snapshot)
+        self.in_table = self.in_table if self.is_table_saved else set()
         for name, topic in self.topics.items():
             topic.check(found := self.case.numbers(self.case.name, topic=name), name)
             topic.messages = found
@@ -186,7 +228,7 @@ def operate(server, place, rng, actions):
 
 
 @pytest.fixture(scope="module", params=["standalone", "bookkeeper", "object"])
-def server(request, binary, etcd, tmp_path_factory):
+def server(request, binary, etcd, tables_program, tmp_path_factory):
     with deployment(request.param, binary, tmp_path_factory.mktemp(request.param)) as started:
         yield started
 
@@ -202,4 +244,4 @@ def test_random_sequences(server, tmp_path, seed, long):
     for run in range(4 if long else 1):
         rng = random.Random(seed + run)
         actions = rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=40 if long else 10)
-        operate(server, tmp_path / f"backups-{run}", rng, ["publish", "snapshot", *actions, "roll_back", "back_up", "restore"])
+        operate(server, tmp_path / f"backups-{run}", rng, ["publish", "snapshot", *actions, *ENDING])

@@ -91,7 +91,7 @@ class Images:
         return self.archive(self.pack_with_shell(name, {**c_library(), "/usr/bin/weed": Path(shutil.which("weed"))}))
 
     def geminga(self, binary=None, version=None):
-        """Runs the Dockerfile. With `binary`, its `cargo` only copies that."""
+        """Runs the Dockerfile. With `binary`, its `cargo` only copies that, and the `geminga-tables` on the PATH."""
         builder, busybox, base = re.findall(r"^FROM (\S+)", DOCKERFILE.read_text(), re.MULTILINE)
         volumes = self.copying_builder(builder, binary) if binary else self.real_builder(builder)
         self.pack_with_shell(busybox, {})
@@ -122,17 +122,21 @@ class Images:
         return self.archive(name)
 
     def copying_builder(self, name, binary):
-        run("install", "-s", binary, self.work / "geminga")
+        programs = {"geminga": binary, "geminga-tables": shutil.which("geminga-tables")}
+        for program, path in programs.items():
+            run("install", "-s", path, self.work / program)
+        copy = "mkdir -p target/dist target/tables/release && cp /geminga target/dist && cp /geminga-tables target/tables/release"
         scripts = {
-            "/usr/bin/cargo": "#!/bin/sh\nmkdir -p target/dist && cp /geminga target/dist/\n",
+            "/usr/bin/cargo": f"#!/bin/sh\n{copy}\n",
             "/usr/bin/install": '#!/bin/sh\nmkdir -p "${3%/*}" && cp "$2" "$3"\n',
         }
         self.pack_with_shell(name, scripts)
-        return [(self.work / "geminga", "/geminga")]
+        return [(self.work / program, f"/{program}") for program in programs]
 
     def real_builder(self, name):
         vendor = self.work / "vendor"
-        config = run("cargo", "vendor", "--locked", "--respect-source-config", vendor, cwd=ROOT).replace(str(vendor), "/vendor")
+        flags = ["--locked", "--respect-source-config", "--sync=broker/tables/Cargo.toml"]
+        config = run("cargo", "vendor", *flags, vendor, cwd=ROOT).replace(str(vendor), "/vendor")
         settings = ["--env=PATH=/rust/bin:/usr/bin", "--env=CARGO_HOME=/usr/local/cargo"]
         self.pack(name, {"/usr/local/cargo/config.toml": config}, *settings, links=MERGED_USR)
         toolchain = run("rustc", "--print=sysroot", cwd=ROOT).strip()

@@ -49,7 +49,7 @@ def images(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def archives(images, binary):
+def archives(images, binary, tables_program):
     return [images.geminga(binary), images.etcd()]
 
 
@@ -125,7 +125,7 @@ def test_the_real_build_stage(images, platform, tmp_path):
 
 
 @pytest.mark.long
-def test_systemd(binary, platform):
+def test_systemd(binary, tables_program, platform):
     require_cgroups("/sys/fs/cgroup", "writable cgroups")
     tools.require("debootstrap", "systemd-nspawn", "dpkg-shlibdeps")
     system = tools.CACHE / "debian-12"
@@ -136,6 +136,6 @@ def test_systemd(binary, platform):
             run("unshare", "--mount", "debootstrap", "--variant=minbase", packages, "bookworm", system)
             (system / "complete").touch()
     run("cp", "-a", system, platform / "machine")
-    run(ROOT / "deploy/package", platform / "machine/srv", binary)
+    run(ROOT / "deploy/package", platform / "machine/srv", binary, tables_program)
     run("install", "-Dt", platform / "bin", tools.install_etcd("3.6"))
     start("systemd", platform, "units")

@@ -10,6 +10,7 @@ from pathlib import Path
 import pulsar
 import pytest
 
+from e2e.tables.table import Table
 from harness import tools
 from harness.processes import run
 from harness.server import Server
@@ -30,21 +31,28 @@ def check(prefix, data):
     assert (prefix / "lib/sysusers.d/geminga.conf").read_text().startswith("u geminga ")
     for name in ("alerts.yml", "dashboards/overview.json"):
         assert "geminga_publish_latency_seconds" in (prefix / "share/geminga/grafana" / name).read_text(), name
-    server = Server(prefix / "bin/geminga", data, config=prefix / "share/geminga/geminga.example.toml").start()
+    (bucket := Path(f"{data}-bucket")).mkdir()
+    # The server must find `geminga-tables` beside itself.
+    environment = {"PATH": "", "GEMINGA_STANDALONE_OFFLOAD_URL": f"file://{bucket}"}
+    example = prefix / "share/geminga/geminga.example.toml"
+    server = Server(prefix / "bin/geminga", data, config=example, environment=environment).start()
     try:
         client = pulsar.Client(server.url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
         consumer = client.subscribe("greetings", "me")
         client.create_producer("greetings").send(b"hello")
         assert consumer.receive(30_000).data() == b"hello"
         client.close()
+        table = Table.of(server, "public/default/greetings")
+        table.enable()
+        assert table.values(1) == [{"value": b"hello"}]
     finally:
         server.stop()
 
 
 @pytest.fixture(scope="module")
-def packages(binary, tmp_path_factory):
+def packages(binary, tables_program, tmp_path_factory):
     tools.require("dpkg-shlibdeps")
-    command = [tools.REPOSITORY / "deploy/package", tmp_path_factory.mktemp("packages"), binary]
+    command = [tools.REPOSITORY / "deploy/package", tmp_path_factory.mktemp("packages"), binary, tables_program]
     # A debug build is large, and takes a minute to compress at the usual levels.
     quick = {"GZIP": "-1", "DPKG_DEB_COMPRESSOR_LEVEL": "1"}
     return subprocess.check_output(command, text=True, env=os.environ | quick).splitlines()

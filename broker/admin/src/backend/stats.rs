@@ -53,6 +53,11 @@ pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
         delayed_message_index_size_in_bytes: subscriptions.iter().map(|sub| sub.delay_index_bytes).sum(),
         publish_wait_reason: topic.publish_wait().map(str::to_owned),
         offload_wait_reason: topic.offload.wait.clone(),
+        table: topic.table.as_ref().map(|it| geminga_api::tables::TableLag {
+            lag_messages: it.lag.messages,
+            lag_seconds: it.lag_ms / 1000,
+            error: it.error.clone(),
+        }),
         publish_rate_limited_times: topic.publishing.throttled_times,
         publishers: publishers.map(publisher).collect(),
         replication: super::replication_stats::by_cluster(topic),

@@ -6,6 +6,7 @@ use crate::paths;
 use crate::response::RestResult;
 use geminga_api::REDRIVE_SUBSCRIPTION;
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
+use geminga_broker_catalog::TableRecords;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 use serde_json::{Value, json};
 
@@ -74,10 +75,17 @@ pub(super) async fn detail(visit: &Visit<'_>) -> RestResult<Outcome> {
         if is_partitioned { Value::Null } else { get(&format!("ledgers?offset={}", visit.offset())).await }
     };
     let stats = get(if is_partitioned { "partitioned-stats?extended=true" } else { "stats?extended=true" });
-    let (stats, explain, ledgers, groups) = tokio::join!(stats, get("explain"), ledgers, get("groups"));
+    let metadata = visit.metadata()?;
+    let records = TableRecords(metadata.namespaces());
+    let has_table = records.get(&topic).is_some() || records.policy(&topic).is_some_and(|it| it.enabled);
+    let table = async {
+        if has_table && topic.partition_index().is_none() { get("icebergTable").await } else { Value::Null }
+    };
+    let (stats, explain, ledgers, groups, table) =
+        tokio::join!(stats, get("explain"), ledgers, get("groups"), table);
     Ok(Outcome::Page(
         "topic",
-        json!({ "topic": heading, "stats": stats, "explain": explain, "ledgers": ledgers, "groups": groups }),
+        json!({ "topic": heading, "stats": stats, "explain": explain, "ledgers": ledgers, "groups": groups, "table": table }),
     ))
 }
 

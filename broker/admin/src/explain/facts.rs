@@ -7,11 +7,13 @@ use crate::concurrent::join_all;
 use crate::human;
 use geminga_api::{Finding, Severity};
 use geminga_bookie_client::ledgers::StorageClass;
+use geminga_broker_catalog::{TableRecord, TableRecords};
 use geminga_broker_topic::AdminRequest;
 use geminga_broker_topic::snapshot::{RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use geminga_broker_wal::Stats as WalStats;
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,6 +35,7 @@ pub(super) struct Facts {
     pub(super) wal: Option<WalStats>,
     /// The size of a batch, if Kafka producers are limited by their requests in flight.
     pub(super) limited_batch_bytes: Option<u64>,
+    pub(super) table: Option<Arc<TableRecord>>,
     /// The time of each subscription's oldest unacknowledged entry, if it could be read.
     oldest_ms: HashMap<SubscriptionName, u64>,
 }
@@ -56,6 +59,7 @@ impl Facts {
         };
         let mut facts = Self {
             limited_batch_bytes,
+            table: TableRecords(backend.0.namespaces()).get(name),
             name: name.clone(),
             now_ms: backend.0.clock().wall_ms(),
             is_storage_stalled: is_stalled(backend, name, &topic).await?,

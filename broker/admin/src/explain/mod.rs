@@ -3,7 +3,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `facts` | collects the state of one topic |
-//! | `subscription`, `replication`, `producers`, `storage` | pure rules from that state to findings |
+//! | `subscription`, `replication`, `table`, `producers`, `storage` | pure rules from that state to findings |
 //! | `groups` | the consumer groups of a topic |
 //! | `inventory` | AMQP queues and MQTT sessions |
 //! | `links` | the broken links between nodes |
@@ -27,6 +27,7 @@ pub(crate) mod scrub;
 mod storage;
 pub(crate) mod streams;
 mod subscription;
+mod table;
 mod topic_checks;
 mod write_ahead_log;
 
@@ -50,7 +51,8 @@ pub(crate) async fn topic(
     let mut findings = producers::explain(&facts);
     findings.extend(storage::explain(&facts));
     findings.retain(|finding| only.is_none() || finding.severity >= Severity::Warning);
-    let subscriptions = facts.selected(only).flat_map(|sub| {
+    findings.extend(table::explain(&facts).into_iter().filter(|_| only.is_none_or(table::is_own)));
+    let subscriptions = facts.selected(only).filter(|sub| !table::is_own(&sub.name)).flat_map(|sub| {
         replication::explain(&facts, sub).unwrap_or_else(|| subscription::explain(&facts, sub))
     });
     let on_topic = |finding| Finding { topic: Some(name.to_string()), ..finding };

@@ -5,8 +5,8 @@ use crate::human::{count, duration, shell_word, size};
 use geminga_api::Finding;
 use geminga_api::Severity::{Info, Warning};
 use geminga_bookie_client::ledgers::StorageClass;
-use geminga_broker_catalog::reserved::PROTOCOL_SUBSCRIPTIONS;
 use geminga_broker_storage::managed_ledger::Retention;
+use geminga_broker_topic::is_reserved;
 use geminga_common::ids::Position;
 
 pub(super) fn explain(facts: &Facts) -> Vec<Finding> {
@@ -52,7 +52,7 @@ fn kept(facts: &Facts) -> Option<Finding> {
         let name = &oldest.subscription;
         let only_waits =
             topic.subscriptions.iter().any(|it| it.name == *name && it.delayed >= it.backlog.max(1));
-        let is_deletable = !only_waits && !PROTOCOL_SUBSCRIPTIONS.contains(&name.as_str());
+        let is_deletable = !only_waits && !is_reserved(name);
         let advice = if is_deletable {
             ". Consume its backlog, or delete the subscription if it is abandoned"
         } else {

@@ -27,6 +27,7 @@ pub(crate) type Explain = for<'a> fn(&'a Rest, &'a TopicName) -> ApiFuture<'a, D
 fn suspicion(topic: &Snapshot, now_ms: u64) -> Option<(bool, u64)> {
     let is_blocked = topic.publish_wait().is_some()
         || topic.replicators.iter().any(|replicator| replicator.stall.is_some())
+        || topic.table.as_ref().is_some_and(|table| table.error.is_some())
         || topic.offload.wait.is_some()
         || topic.set_aside.is_some()
         || topic.first_open_transaction.as_ref().is_some_and(|open| open.enrolled_ms + STUCK_MS < now_ms)

@@ -166,6 +166,7 @@ fn add_topics(page: &mut Page, labels: &Labels, topics: &[&TopicStats]) {
     storage::add_topics(page, labels, topics);
     replication::add_topics(page, labels, topics);
     offload::add_topics(page, labels, topics);
+    super::tables::add_lag(page, labels, topics);
 }
 
 fn add_subscriptions(page: &mut Page, labels: &Labels, subscriptions: &[&SubscriptionStats]) {

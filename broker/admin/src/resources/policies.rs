@@ -195,7 +195,11 @@ async fn check_value(
 ) -> Result<(), RestError> {
     check_object_store(rest, tenant, row.path, value, is_off(row, value))?;
     refuse_unenforced(enforced, row, value)?;
-    check(rest, row.check, value)
+    check(rest, row.check, value)?;
+    if matches!(row.check, Check::Table) {
+        super::tables::check_ready(rest, value["enabled"] != false).await?;
+    }
+    Ok(())
 }
 
 /// The value in a request that sets a policy.
@@ -308,6 +312,9 @@ async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTop
     };
     if value.is_null() {
         return set_topic_field(rest, req, topic, row, None).await;
+    }
+    if matches!(row.check, Check::Table) {
+        super::tables::check_topic(topic)?;
     }
     check_value(rest, topic.tenant().as_str(), enforced_policies::TOPIC, row, &value).await?;
     // A topic's record holds only the flag of this policy.

@@ -1,7 +1,9 @@
 //! Validation of policy values. Most error texts are Pulsar's.
 
+use crate::request::typed;
 use crate::response::RestError;
 use crate::state::Rest;
+use geminga_api::tables::TablePolicy;
 use geminga_bookie_client::ledgers::StorageClass;
 use geminga_broker_catalog::{TopicType, lenient_json};
 use serde_json::Value;
@@ -26,6 +28,7 @@ pub(super) enum Check {
     Persistence,
     AutoTopicCreation,
     Zone,
+    Table,
 }
 
 /// Validates a new value of a policy against the policy's rule.
@@ -73,6 +76,23 @@ pub(super) fn check(rest: &Rest, rule: Check, value: &Value) -> Result<(), RestE
         Check::Zone if value.as_str().is_some_and(|zone| (1..=255).contains(&zone.len())) => Ok(()),
         Check::Zone => Err(RestError::bad_request("the zone must be a string of 1 to 255 bytes")),
         Check::AutoTopicCreation => check_auto_topic_creation(value),
+        Check::Table => check_table(value),
+    }
+}
+
+/// No other system has this policy, so an unknown field is a mistake.
+fn check_table(value: &Value) -> Result<(), RestError> {
+    let policy: TablePolicy = typed(value.clone())?;
+    let known = serde_json::json!(policy);
+    let given = value.as_object().ok_or_else(|| RestError::invalid("the policy must be an object"))?;
+    if let Some(unknown) = given.keys().find(|name| known.get(name).is_none()) {
+        return Err(RestError::invalid(format!("the policy has no field named {unknown}")));
+    }
+    match policy.commit_interval_seconds {
+        5..=86_400 => Ok(()),
+        other => Err(RestError::invalid(format!(
+            "the commit interval is {other} s; the allowed range is 5 to 86400"
+        ))),
     }
 }
 

@@ -4,6 +4,7 @@ use super::EmptyObject;
 use super::policy_checks::Check;
 use crate::record_schemas::{Stored, StoredSchema, infer};
 use crate::response::SchemaFn;
+use geminga_api::tables::TablePolicy;
 use geminga_broker_catalog::{
     AutoSubscriptionCreation, AutoTopicCreation, DelayedDelivery, DispatchRate, InactiveTopicPolicies,
     OffloadPolicies, Persistence, Policies, PublishRate, Retention, SchemaCompatibility, SubscribeRate,
@@ -132,6 +133,7 @@ pub(super) const NAMESPACE: &[Row] = &[
         Check::Any,
     ),
     row::<Stored<OffloadPolicies>>("offloadPolicies", "offload_policies", Check::Offload),
+    row::<TablePolicy>("table", "table", Check::Table),
     row::<EmptyObject>("entryFilters", "entryFilters", Check::Any),
     Row {
         put: true,
@@ -211,6 +213,7 @@ pub(super) const TOPIC: &[Row] = &[
     ),
     row::<Stored<DispatchRate>>("replicatorDispatchRate", "replicator_dispatch_rate", Check::Any),
     row::<bool>("dispatcherPauseOnAckStatePersistent", "dispatcher_pause", Check::Any),
+    row::<TablePolicy>("table", "table", Check::Table),
     // A policy whose field name is empty is not stored: it reads as unset, and setting it is refused.
     row::<Stored<OffloadPolicies>>("offloadPolicies", "offload", Check::Offload),
     row::<EmptyObject>("entryFilters", "", Check::Any),

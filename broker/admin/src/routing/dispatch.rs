@@ -351,6 +351,8 @@ fn error_response(dispatcher: &Dispatcher, method: &Method, uri: &Uri, mut error
     let location = error.redirect_to.as_ref().map(|owner| format!("{}{uri}", owner.http_url));
     let mut response = if uri.path().starts_with("/api/") {
         crate::resources::rabbitmq::error_response(error)
+    } else if uri.path().starts_with("/iceberg/") {
+        crate::resources::iceberg_catalog::error_response(uri.path(), error)
     } else {
         error.into_response()
     };

@@ -35,6 +35,8 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         crate::resources::websocket::routes(),
         crate::resources::registry::routes(),
         crate::resources::rabbitmq::routes(),
+        crate::resources::iceberg_catalog::routes(),
+        crate::resources::tables::routes(),
         lookup::routes(),
         overview::routes(),
         explain::routes(),

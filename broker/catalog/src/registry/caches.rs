@@ -9,6 +9,7 @@ use super::placement_records::{PlacementPolicies, PlacementRecords};
 use super::quota_records::ResourceGroup;
 use super::settings::{BrokerSettings, SettingRecords};
 use super::sweep::Deleted;
+use super::tables::{DroppedTable, TableIndex, TableRecord};
 use crate::changes::{Feed, Scope};
 use crate::partitioned::PartitionedTopicMetadata;
 use crate::policies::{Policies, Tenant};
@@ -43,6 +44,9 @@ pub(crate) struct Caches {
     pub(crate) users: Arc<RecordCache<User>>,
     pub(crate) revoked_tokens: Arc<RecordCache<RevokedToken>>,
     pub(crate) holds: Arc<RecordCache<Hold>>,
+    pub(crate) tables: Arc<RecordCache<TableRecord>>,
+    pub(crate) dropped_tables: Arc<RecordCache<DroppedTable>>,
+    pub(crate) table_index: Arc<TableIndex>,
     /// Counts the changes and deletions of users, and the revocations.
     pub(crate) logins_version: Arc<AtomicU64>,
     pub(crate) scopes: Arc<Feed<Scope>>,
@@ -81,6 +85,9 @@ impl Caches {
             users: RecordCache::new(keys.all_users_prefix()),
             revoked_tokens: RecordCache::new(keys.revoked_token("")),
             holds: RecordCache::new(keys.backup_hold(None)),
+            tables: RecordCache::new(keys.all_tables_prefix()),
+            dropped_tables: RecordCache::new(keys.dropped_tables_prefix()),
+            table_index: Arc::default(),
             logins_version: Arc::default(),
             scopes: Arc::default(),
             anti_affinity: Arc::default(),
@@ -97,6 +104,7 @@ impl Caches {
         caches.observe(keys);
         caches.observe_deletions(keys);
         caches.observe_logins();
+        caches.observe_tables(keys);
         let notify = || {
             let caches = caches.clone();
             move || caches.notify()
@@ -114,6 +122,8 @@ impl Caches {
         caches.users.start(store, tasks, notify()).await?;
         caches.revoked_tokens.start(store, tasks, notify()).await?;
         caches.holds.start(store, tasks, || ()).await?;
+        caches.tables.start(store, tasks, || ()).await?;
+        caches.dropped_tables.start(store, tasks, || ()).await?;
         caches.tombstones.start(store, tasks, || ()).await?;
         Ok(caches)
     }
@@ -151,6 +161,22 @@ impl Caches {
                 Some(group) => groups.lock().insert(name, group),
                 None => groups.lock().remove(&name),
             };
+        });
+    }
+
+    /// A commit changes the record, but only a new or dropped table concerns the topic.
+    fn observe_tables(&self, keys: &Keys) {
+        let keys = keys.clone();
+        let index = self.table_index.clone();
+        let scopes = self.scopes.clone();
+        let changes = self.changes.clone();
+        self.tables.observe(move |key, old, new| {
+            let Some(topic) = keys.table_of_key(key) else { return };
+            index.update(&topic, old, new);
+            if old.map(|it| it.id) != new.map(|it| it.id) {
+                changes.send_modify(|count| *count += 1);
+                scopes.send(&Scope::Topic(topic));
+            }
         });
     }
 

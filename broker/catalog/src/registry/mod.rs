@@ -26,6 +26,7 @@ pub(crate) mod restores;
 pub(crate) mod secret_records;
 pub(crate) mod settings;
 pub(crate) mod sweep;
+pub(crate) mod tables;
 pub(crate) mod topics;
 
 use self::acl_records::AclRecords;

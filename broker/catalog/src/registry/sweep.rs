@@ -175,6 +175,9 @@ impl Sweep<'_> {
             return Err(NamespaceError::Conflict);
         }
         self.run_sweepers().await?;
+        for table in list_all_keys(self.namespaces.store(), &keys.tables_prefix(name)).await? {
+            self.drop_table(&table.key).await?;
+        }
         self.delete_under(&keys.schemas_prefix(name)).await?;
         self.delete_under(&keys.subjects_prefix(name)).await?;
         self.delete_under(&keys.acls_prefix(name)).await?;
@@ -189,6 +192,7 @@ impl Sweep<'_> {
             let revision = self.commit(vec![Op::delete(&settings)]).await?;
             self.namespaces.caches().topics.apply(&settings, WriteResult::Written(revision, None));
         }
+        self.drop_table(&keys.table(topic)).await?;
         // The topic of the same name in the other domain shares the schemas.
         let domain = if topic.is_persistent() { Domain::NonPersistent } else { Domain::Persistent };
         let other = TopicName::new(domain, topic.namespace().clone(), topic.local());
@@ -199,6 +203,14 @@ impl Sweep<'_> {
             unshared.with(vec![Compare::Absent(head.clone())]).delete_under(&format!("{head}/")).await?;
         }
         self.run_sweepers().await
+    }
+
+    async fn drop_table(&self, key: &str) -> Result<(), NamespaceError> {
+        let Some(stored) = self.namespaces.store().get(key).await? else { return Ok(()) };
+        let Txn { compares, ops } = super::tables::dropping(self.namespaces.keys(), &stored)?;
+        let revision = self.with(compares).commit(ops).await?;
+        self.namespaces.caches().tables.apply(key, WriteResult::Written(revision, None));
+        Ok(())
     }
 
     /// Removes the grants of a topic and its partitions.

@@ -19,7 +19,9 @@ use geminga_common::metadata::{MetadataStore, clusters};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::{OpenError, Tier};
-use geminga_recovery::rollback::{self, Logs, Reconciliation, RelocateError, Relocation, Report, View};
+use geminga_recovery::rollback::{
+    self, Logs, Reconciliation, RelocateError, Relocation, Report, TableChange, View,
+};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::sync::Arc;
@@ -234,6 +236,14 @@ fn print_corrections(report: &Report) -> anyhow::Result<()> {
             View::Replaced => writeln!(out, "{topic}: attached a later compacted view")?,
             View::Lost => {
                 writeln!(out, "warning: {topic}: its compacted view was deleted, and no later one was found")?
+            }
+        }
+    }
+    for (topic, change) in &report.tables {
+        match change {
+            TableChange::Advanced => writeln!(out, "{topic}: its table keeps the rows of later commits")?,
+            TableChange::Dropped => {
+                writeln!(out, "warning: {topic}: its table was dropped, and starts again")?
             }
         }
     }

@@ -120,7 +120,9 @@ async fn open_storage(
 async fn run_fsck(args: FsckArgs) -> anyhow::Result<ExitCode> {
     let tasks = TaskGroup::new();
     let (storage, stores, place) = open_storage(&args.storage, &tasks).await?;
-    let report = fsck::fsck(&*storage.metadata, &storage.cluster, &stores, args.verify).await;
+    let report =
+        fsck::fsck(&*storage.metadata, &storage.cluster, &stores, args.verify, Some(&storage.table_jobs()))
+            .await;
     let report = report.map_err(|error| {
         let doing = format!("comparing {place} with the metadata of cluster {}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))

@@ -166,7 +166,7 @@ pub(crate) fn storage(
     let metadata = Arc::new(metadata);
     let cluster = config.broker.cluster;
     let offload = config.offload;
-    Ok(Storage { metadata, cluster, offload, lock })
+    Ok(Storage { metadata, cluster, offload, tables: config.broker.tables, lock })
 }
 
 /// A stopped standalone server whose metadata is open. Its bookie store is not open.

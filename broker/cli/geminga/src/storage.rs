@@ -2,6 +2,7 @@
 
 use crate::config::broker::Config;
 use crate::{config, failure, metadata};
+use geminga_broker::TablesConfig;
 use geminga_common::clock::SystemClock;
 use geminga_common::error::Code;
 use geminga_common::low_priority::LowPriorityPool;
@@ -10,6 +11,7 @@ use geminga_common::tasks::TaskGroup;
 use geminga_offload::blob::store;
 use geminga_offload::meters::Meters;
 use geminga_recovery::Store;
+use geminga_recovery::fsck::Jobs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,6 +19,7 @@ use std::sync::Arc;
 pub(crate) struct Storage {
     pub(crate) metadata: Arc<dyn MetadataStore>,
     pub(crate) cluster: String,
+    pub(crate) tables: TablesConfig,
     pub(crate) offload: geminga_offload::Config,
     /// A standalone server's data directory lock. While it is held, no other process can open the metadata.
     pub(crate) lock: Option<Box<dyn std::any::Any + Send + Sync>>,
@@ -37,6 +40,16 @@ impl Storage {
         }
         Ok(stores)
     }
+
+    pub(crate) fn table_jobs(&self) -> Jobs {
+        Jobs::new(
+            &self.tables,
+            self.metadata.clone(),
+            &self.cluster,
+            SystemClock::shared(),
+            LowPriorityPool::inline(),
+        )
+    }
 }
 
 /// Opens a cluster's metadata for an admin command.
@@ -44,5 +57,11 @@ pub(crate) async fn of_cluster(file: Option<&Path>, tasks: &TaskGroup) -> anyhow
     let config: Config = config::load("broker", file, &[])?;
     let metadata = metadata::open(&config.metadata, &config.cluster, tasks).await?;
     metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::MaybeNew).await;
-    Ok(Storage { metadata, cluster: config.cluster, offload: config.offload, lock: None })
+    Ok(Storage {
+        metadata,
+        cluster: config.cluster,
+        offload: config.offload,
+        tables: config.service.tables,
+        lock: None,
+    })
 }

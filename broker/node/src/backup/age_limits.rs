@@ -6,7 +6,7 @@ use super::topic_settings::{lift_quota, without_time_limit};
 use crate::backup::topic_settings::topic_settings;
 use geminga_broker_backup::calls::{AgeLimits, RestoreNamespace};
 use geminga_broker_backup::image::{RecordKind, TopicImage};
-use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::reserved::is_copying;
 use geminga_broker_catalog::{self as catalog, BacklogQuotaType, Policies};
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::policies::TopicPolicies;
@@ -50,7 +50,7 @@ pub(super) fn of_topics(
 
 fn of_topic(image: &TopicImage, policies: &TopicPolicies) -> Result<AgeLimits, TopicError> {
     let subscriptions = TopicCursors::decode(&image.cursors).map_err(invalid)?.subscriptions;
-    let restored = subscriptions.iter().filter(|(name, ..)| !is_replicator(name.as_str()));
+    let restored = subscriptions.iter().filter(|(name, ..)| !is_copying(name.as_str()));
     let backlog_start = restored.map(|(.., cursor)| cursor.acked.floor).min();
     let is_compacted = image.view.is_some() || policies.compaction_threshold.is_some();
     // A view that does not expire keeps the value of every key.

@@ -2,8 +2,8 @@
 
 use super::errors::invalid;
 use geminga_broker_backup::image::{CursorState, NamespaceImage, TopicImage};
-use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::reserved::Table;
+use geminga_broker_catalog::reserved::is_copying;
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::format::{DeclaredTtl, EntryFormats, RestoredNamespace};
 use geminga_broker_rules::transaction::aborted;
@@ -61,7 +61,7 @@ pub(super) fn of_bundles(
 
 fn of_topic(image: &TopicImage) -> Result<TopicCursors, TopicError> {
     let mut own = TopicCursors::decode(&image.cursors).map_err(invalid)?;
-    own.subscriptions.retain(|(name, ..)| !is_replicator(name.as_str()));
+    own.subscriptions.retain(|(name, ..)| !is_copying(name.as_str()));
     // No consumer could connect between the backup and the restore, so the idle time starts again.
     for (.., cursor) in &mut own.subscriptions {
         cursor.properties.remove(IDLE_SINCE);

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use geminga_broker_backup::calls::{Catalog, RestoreCluster, RestoreNamespace};
 use geminga_broker_backup::image::{Record, RecordKind};
 use geminga_broker_catalog::reserved::MQTT_ROUTING_PROPERTY;
-use geminga_broker_catalog::{PartitionedTopicMetadata, Policies, Secret, Tenant, User, decode, encode};
+use geminga_broker_catalog::{
+    PartitionedTopicMetadata, Policies, Secret, Tenant, TopicRecord, User, decode, encode,
+};
 use geminga_broker_rules::TopicError;
 use geminga_broker_topic::loading::Topics;
 use geminga_broker_topic::loading::storage::Storage;
@@ -123,13 +125,20 @@ pub(super) async fn check_level(topics: &Topics, records: &[Record]) -> Result<(
     let needs_level = |record: &Record| match record.kind() {
         RecordKind::Acl | RecordKind::MqttRouting => true,
         RecordKind::User => decode(&record.value).is_ok_and(is_encrypted),
+        RecordKind::Namespace => decode(&record.value).is_ok_and(|it: Policies| it.table.is_some()),
+        RecordKind::TopicSettings => {
+            decode(&record.value).is_ok_and(|it: TopicRecord| it.policies.table.is_some())
+        }
         _ => false,
     };
     if records.iter().any(needs_level) {
         topics
             .context
             .level
-            .require(Level::TENANT_ISOLATION, "restoring the ACLs, secrets or MQTT topics of this backup")
+            .require(
+                Level::TENANT_ISOLATION,
+                "restoring the ACLs, secrets, tables or MQTT topics of this backup",
+            )
             .await?;
     }
     Ok(())

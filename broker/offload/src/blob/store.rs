@@ -81,6 +81,16 @@ pub(crate) fn open_shared(
     Ok(store)
 }
 
+/// The store's URL as query engines write it. For Azure, they need the account in it.
+#[must_use]
+pub fn engine_url(config: &Config) -> String {
+    let url = config.url.trim_end_matches('/');
+    let Some(rest) = url.strip_prefix("az://") else { return url.to_owned() };
+    let (container, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let account = variables(config).remove("AZURE_STORAGE_ACCOUNT_NAME").unwrap_or_default();
+    format!("abfss://{container}@{account}.dfs.core.windows.net{prefix}")
+}
+
 /// Rejects user info, queries and fragments in the URL and the endpoint. A `file://` path may contain these
 /// characters.
 fn reject_secrets(config: &Config) -> Result<(), SetUpError> {

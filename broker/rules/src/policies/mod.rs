@@ -58,6 +58,11 @@ impl BacklogRules {
         self.size.filter(|q| q.policy == QuotaPolicy::ConsumerBacklogEviction).map(|q| q.limit)
     }
 
+    /// Whether the size quota and the age quota block producers.
+    pub fn blocks_producers(&self) -> [bool; 2] {
+        [self.size, self.age].map(|quota| Self::blocking(quota).is_some())
+    }
+
     /// Returns `quota` if it blocks producers instead of dropping the oldest backlog.
     pub(crate) fn blocking(quota: Option<Quota>) -> Option<Quota> {
         quota.filter(|q| q.policy != QuotaPolicy::ConsumerBacklogEviction)
@@ -154,6 +159,15 @@ pub struct InactiveRule {
     pub after: Duration,
 }
 
+/// The copy of a topic into an Iceberg table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TableRule {
+    /// The id of the table, once it has a record.
+    pub id: Option<u64>,
+    /// The time between commits.
+    pub commit_interval_ms: u64,
+}
+
 /// A set of subscription types.
 #[derive(Clone, Copy, Debug)]
 pub struct SubscriptionTypes(u8);
@@ -204,6 +218,8 @@ pub struct TopicPolicies {
     pub rates: Rates,
     /// The other clusters that the topic is replicated to.
     pub replication_targets: Vec<String>,
+    /// Set while the topic is copied into a table.
+    pub table: Option<TableRule>,
     /// The settings of dispatchers.
     pub dispatch: DispatchConfig,
     /// TTL, backlog quotas and retention.
@@ -228,9 +244,17 @@ impl TopicPolicies {
     /// A hash of the policies that decide when a topic without clients has work. It is never stored.
     pub fn timing_hash(&self) -> u64 {
         let Self {
-            backlog, offload, compaction_threshold, cleanup, subscription_expiry_ms, inactive, ..
+            backlog,
+            offload,
+            compaction_threshold,
+            cleanup,
+            subscription_expiry_ms,
+            inactive,
+            table,
+            ..
         } = self;
-        let rules = (backlog, offload, compaction_threshold, cleanup, subscription_expiry_ms, inactive);
+        let rules =
+            (backlog, offload, compaction_threshold, cleanup, subscription_expiry_ms, inactive, table);
         BuildHasherDefault::<DefaultHasher>::default().hash_one(format!("{rules:?}"))
     }
 

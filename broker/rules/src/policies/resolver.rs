@@ -2,14 +2,15 @@
 
 use super::{
     BacklogRules, DeduplicationRules, InactiveRule, Limits, Quota, Rates, SchemaRules, SubscriptionTypes,
-    TopicPolicies,
+    TableRule, TopicPolicies,
 };
 use crate::config::Config;
 use crate::quota::Rate;
 use geminga_bookie_client::ledgers::{StorageClass, Target};
 use geminga_broker_catalog::{
     self as catalog, BacklogQuotaType, BrokerSettings, Cleanup, InactiveDeleteMode, Namespaces, Policies,
-    QuotaPolicy, ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName, reserved,
+    QuotaPolicy, ReadPriority, SchemaAutoUpdate, SchemaCompatibility, SubscriptionTypeName, TableRecords,
+    reserved,
 };
 use geminga_broker_dispatch::DispatchConfig;
 use geminga_broker_storage::managed_ledger::Retention;
@@ -105,7 +106,17 @@ impl PolicyResolver {
         let mirror = records.topic.as_ref().and_then(|it| it.mirror.as_ref());
         let target_of = |policy: &Option<catalog::Persistence>| policy.as_ref()?.target(self.default_class);
         let target = levels.first(|t| target_of(&t.persistence), |n| target_of(&n.persistence));
+        let tables = TableRecords(&self.namespaces);
+        let table_id = tables.get(name).map(|it| it.id);
+        let table_policy = levels.first(|t| t.table, |n| n.table).and_then(|_| tables.policy(name));
+        let table = table_policy.filter(|it| it.enabled).map(|it| TableRule {
+            id: table_id,
+            commit_interval_ms: u64::from(it.commit_interval_seconds) * 1000,
+        });
+        // Deleting a topic drops its table.
+        let may_delete = name.is_persistent() && replication_targets.is_empty() && table_id.is_none();
         let mut policies = TopicPolicies {
+            table,
             is_mirror: mirror.is_some_and(|it| !it.is_promoted()),
             promoted_at: mirror.and_then(|it| it.end_of(name.partition_index()?)).unwrap_or(0),
             promoted_from: mirror
@@ -120,7 +131,7 @@ impl PolicyResolver {
             auto_create_subscriptions: auto_create.unwrap_or(true),
             subscription_types: levels.subscription_types(),
             subscription_expiry_ms: levels.subscription_expiry_ms(),
-            inactive: levels.inactive().filter(|_| name.is_persistent() && replication_targets.is_empty()),
+            inactive: levels.inactive().filter(|_| may_delete),
             replication_targets,
             cursor_write_interval: levels.mark_delete_interval().max(self.cursor_write_interval),
             reads_object_store_first: levels.read_priority() == Some(ReadPriority::TieredStorageFirst),

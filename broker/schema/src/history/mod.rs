@@ -8,8 +8,10 @@
 //! | `registered` | a subject's schema, the header of its records, and its form for Pulsar clients |
 //! | `dictionary` | what a reader knows of the two sides, so that it converts records without waiting |
 //! | `decoder` | shows values of either side as JSON |
+//! | `definitions` | the schemas of either side, for the program that writes tables |
 
 mod decoder;
+mod definitions;
 mod dictionary;
 mod registered;
 
@@ -21,7 +23,7 @@ use crate::subjects::{
     Format, Imported, Origin, Reference, Schema, SubjectError, Subjects, Version, registration,
 };
 use crate::types::{COPY_OF, SchemaData, SchemaType, SchemaVersion};
-use crate::values::{AvroTypes, ValueType};
+use crate::values::{ValueType, parse_avro};
 use crate::{SchemaRegistry, proto_file};
 use futures::future::BoxFuture;
 use geminga_broker_catalog::{Namespaces, SchemaCompatibility};
@@ -112,11 +114,15 @@ impl History {
         Ok(pairs)
     }
 
-    /// The schema with this id, unless it belongs to other topics only: the clients of this one may not read those.
-    async fn registered(&self, id: u32) -> Result<Option<Registered>, SchemaError> {
+    /// Whether the id exists, and does not belong to other topics only: the clients of this one may not read those.
+    async fn may_read(&self, id: u32) -> Result<bool, SchemaError> {
         let is_open =
             |name: &String| *name == self.subject || !(name.ends_with("-value") || name.ends_with("-key"));
-        if !available(self.subjects.subjects_of(id).await)?.unwrap_or_default().iter().any(is_open) {
+        Ok(available(self.subjects.subjects_of(id).await)?.unwrap_or_default().iter().any(is_open))
+    }
+
+    async fn registered(&self, id: u32) -> Result<Option<Registered>, SchemaError> {
+        if !self.may_read(id).await? {
             return Ok(None);
         }
         Ok(available(crate::subjects::with_parsed(&self.subjects, id, Registered::new).await)?.flatten())
@@ -170,7 +176,7 @@ impl History {
         let parse = move || {
             let kind = ValueType::of(&schema).ok()??;
             let text = match kind {
-                ValueType::Json => AvroTypes::parse(&schema.data, &[]).ok()?.json_schema().to_string(),
+                ValueType::Json => parse_avro(&schema.data, &[]).ok()?.json_schema().to_string(),
                 _ => String::from_utf8_lossy(&schema.data).into_owned(),
             };
             Some((kind, text))

@@ -4,7 +4,7 @@
 use crate::proto_file::ProtoFile;
 use crate::subjects::{Format, Schema};
 use crate::types::{COPY_OF, SchemaData, SchemaType};
-use crate::values::{AvroTypes, ValueType};
+use crate::values::{ValueType, parse_avro};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use prost_reflect::{FileDescriptor, MessageDescriptor};
 use serde_json::{Value, json};
@@ -86,7 +86,7 @@ impl Registered {
                 Content::Single(ValueType::Json, definition.to_string())
             }
             Format::Avro => {
-                let types = AvroTypes::parse(schema.text.as_bytes(), &dependencies).ok()?;
+                let types = parse_avro(schema.text.as_bytes(), &dependencies).ok()?;
                 let text =
                     if dependencies.is_empty() { schema.text } else { types.self_contained()?.to_string() };
                 Content::Single(ValueType::Avro(Arc::new(types)), text)

@@ -1,8 +1,7 @@
 //! Writes a JSON value in Avro's binary encoding.
 
-use super::avro_types::{AvroTypes, branch_name, items};
-use super::{DEPTH_MAX, Style, work_max};
 use crate::error::excerpt;
+use geminga_proto_avro::{AvroTypes, DEPTH_MAX, Style, branch_name, items, work_max};
 use serde_json::{Map, Value};
 
 pub(super) fn convert(types: &AvroTypes, json: &str, style: Style) -> Result<Vec<u8>, String> {

@@ -1,20 +1,12 @@
 //! Converts Avro and Protobuf values to and from JSON.
-//!
-//! | Module | Contents |
-//! |---|---|
-//! | `avro_types` | a definition with its named types in a table |
-//! | `avro_to_json`, `json_to_avro` | the two directions. `apache-avro` limits neither the depth of a value nor its items |
 
-mod avro_to_json;
-mod avro_types;
 mod json_to_avro;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use avro_types::AvroTypes;
-
 use crate::error::excerpt;
 use crate::types::{SchemaData, SchemaType};
+use geminga_proto_avro::{AvroTypes, DEPTH_MAX, Style, to_json, work_max};
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::ser::Formatter;
@@ -23,20 +15,11 @@ use std::sync::Arc;
 
 /// A larger value is not converted to JSON.
 pub const DECODED_BYTES_MAX: usize = 1 << 20;
-const DEPTH_MAX: usize = 100;
 
-/// The most bytes or steps that the conversion of `length` bytes may take.
-fn work_max(length: usize) -> usize {
-    (64 << 10) + 32 * length
-}
-
-/// How Avro values are written in JSON.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Style {
-    /// As people write them: a union is just its value.
-    Plain,
-    /// For another version of the schema: a union names its branch, and a string is written like bytes.
-    Exact,
+/// Parses an Avro definition. Each of `references` may use the types of earlier ones.
+pub(crate) fn parse_avro(definition: &[u8], references: &[(String, String)]) -> Result<AvroTypes, String> {
+    let texts = references.iter().map(|(_, text)| text.as_bytes()).chain([definition]);
+    texts.map(crate::avro::json).collect::<Result<_, _>>().map(AvroTypes::new)
 }
 
 /// The type of a message's value.
@@ -51,7 +34,7 @@ impl ValueType {
     /// `None` for the schema types whose values are not converted.
     pub(crate) fn of(schema: &SchemaData) -> Result<Option<Self>, String> {
         Ok(match schema.schema_type {
-            SchemaType::AVRO => Some(Self::Avro(Arc::new(AvroTypes::parse(&schema.data, &[])?))),
+            SchemaType::AVRO => Some(Self::Avro(Arc::new(parse_avro(&schema.data, &[])?))),
             SchemaType::PROTOBUF_NATIVE => {
                 Some(Self::Protobuf(crate::protobuf::root_descriptor(&schema.data)?))
             }
@@ -64,7 +47,7 @@ impl ValueType {
     pub(crate) fn to_json(&self, value: &[u8]) -> Option<String> {
         match self {
             _ if value.len() > DECODED_BYTES_MAX => None,
-            Self::Avro(types) => avro_to_json::convert(types, value, Style::Plain),
+            Self::Avro(types) => to_json(types, value, Style::Plain),
             Self::Json => String::from_utf8(value.to_vec()).ok(),
             Self::Protobuf(descriptor) => {
                 let message = DynamicMessage::decode(descriptor.clone(), value).ok()?;
@@ -94,12 +77,9 @@ impl ValueType {
     /// A value that was written as `writer`, as one of this type. `None` also if a field would be lost.
     pub(crate) fn resolve(&self, writer: &Self, value: &[u8]) -> Option<Vec<u8>> {
         match (self, writer) {
-            (Self::Avro(reader), Self::Avro(writer)) => json_to_avro::convert(
-                reader,
-                &avro_to_json::convert(writer, value, Style::Exact)?,
-                Style::Exact,
-            )
-            .ok(),
+            (Self::Avro(reader), Self::Avro(writer)) => {
+                json_to_avro::convert(reader, &to_json(writer, value, Style::Exact)?, Style::Exact).ok()
+            }
             (Self::Protobuf(reader), Self::Protobuf(writer)) => {
                 (reader.full_name() == writer.full_name()).then(|| value.to_vec())
             }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 fn avro(definition: &Value) -> ValueType {
-    ValueType::Avro(Arc::new(AvroTypes::parse(definition.to_string().as_bytes(), &[]).unwrap()))
+    ValueType::Avro(Arc::new(parse_avro(definition.to_string().as_bytes(), &[]).unwrap()))
 }
 
 fn record(fields: &Value) -> Value {
@@ -86,8 +86,7 @@ fn references_are_expanded_at_their_first_use() {
     let other = json!({ "type": "enum", "name": "n.E", "symbols": ["A"] }).to_string();
     let main =
         record(&json!([{ "name": "a", "type": ["null", "E"] }, { "name": "b", "type": "n.E" }])).to_string();
-    let whole =
-        AvroTypes::parse(main.as_bytes(), &[("n.E".to_owned(), other)]).unwrap().self_contained().unwrap();
+    let whole = parse_avro(main.as_bytes(), &[("n.E".to_owned(), other)]).unwrap().self_contained().unwrap();
     let first = json!(["null", { "type": "enum", "name": "E", "namespace": "n", "symbols": ["A"] }]);
     assert_eq!(whole, record(&json!([{ "name": "a", "type": first }, { "name": "b", "type": "n.E" }])));
 }

@@ -3,4 +3,5 @@ pub(crate) mod derived_state;
 pub(crate) mod holds;
 pub(crate) mod log_reader;
 pub(crate) mod subscription;
+pub(crate) mod table_reader;
 pub(crate) mod work_queue;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 const MESSAGE_BYTES_MAX: usize = 65 << 20;
 const READ_BYTES: usize = 1 << 20;
 /// A message whose chunks are further apart than this counts as abandoned by its producer.
-pub(crate) const CHUNK_SPAN_MS: u64 = 3_600_000;
+pub const CHUNK_SPAN_MS: u64 = 3_600_000;
 /// The number of messages after an index that are searched for the later chunks of earlier messages.
 const INTERLEAVED_MAX: u64 = 256;
 
@@ -62,11 +62,25 @@ impl Assembler {
         mut origin: Origin,
         kind: Kind,
     ) -> Result<Assembled, TopicError> {
+        if entries.iter().all(|it| it.entry.header.kind == kind && self.chunk_of(it).is_none()) {
+            return Ok(Assembled { entries, ..Assembled::default() });
+        }
+        let mut out = self.join_chunks(entries, &mut origin).await?;
+        let converted =
+            conversion::convert_readable(&self.context, &self.name, out.entries, origin, kind).await;
+        let converted = converted.map_err(|error| TopicError::read(&error))?;
+        out.unreadable.extend(converted.unreadable);
+        Ok(Assembled { entries: converted.entries, rest: converted.rest.or(out.rest), ..out })
+    }
+
+    /// Like [`Self::assemble`], but the entries keep their formats.
+    pub(crate) async fn join_chunks(
+        &self,
+        entries: Vec<ReadEntry>,
+        origin: &mut Origin,
+    ) -> Result<Assembled, TopicError> {
         let mut out = Assembled::default();
         let mut joined_bytes = 0;
-        if entries.iter().all(|it| it.entry.header.kind == kind && self.chunk_of(it).is_none()) {
-            return Ok(Assembled { entries, ..out });
-        }
         for mut read in entries {
             if joined_bytes >= READ_BYTES {
                 out.rest = Some((read.indexes().start, read.position));
@@ -78,7 +92,7 @@ impl Assembler {
                     continue;
                 }
                 match self.join(&read, chunk).await? {
-                    Ok(payload) => (read.entry.payload, origin) = (payload, Origin::Joined),
+                    Ok(payload) => (read.entry.payload, *origin) = (payload, Origin::Joined),
                     Err(reason) => {
                         out.unreadable.push((read.position, reason.to_string()));
                         continue;
@@ -88,11 +102,7 @@ impl Assembler {
             }
             out.entries.push(read);
         }
-        let converted =
-            conversion::convert_readable(&self.context, &self.name, out.entries, origin, kind).await;
-        let converted = converted.map_err(|error| TopicError::read(&error))?;
-        out.unreadable.extend(converted.unreadable);
-        Ok(Assembled { entries: converted.entries, rest: converted.rest.or(out.rest), ..out })
+        Ok(out)
     }
 
     /// Passes the entries of a range of indexes to `visit`, until that returns `false`.

@@ -123,6 +123,7 @@ pub async fn start(config: &Config, deps: &Deps, plugins: Plugins) -> Result<Sta
         transaction_transport: Default::default(),
         recorded_commits: Default::default(),
         tables: Default::default(),
+        table_copies: Default::default(),
         publish_latency: Default::default(),
         metrics: Default::default(),
         unloaded: Default::default(),

@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::ledgers::Ledgers;
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::reserved::is_copying;
 use geminga_broker_cluster::ownership::{BundleOwner, orphans};
 use geminga_broker_rules::filter::{FILTER_PROPERTY, jms_selector};
 use geminga_broker_rules::{MessageEstimate, TopicError};
@@ -210,7 +210,7 @@ async fn measure_topic(
     let log = ClosedLog { ledgers, state: &state };
     let mut subscriptions = Vec::new();
     for (name, cursor, image) in &images {
-        if !is_replicator(name.as_str()) {
+        if !is_copying(name.as_str()) {
             let backlog = log.backlog(name.clone(), image.clone()).await;
             let contents = Contents { end_index: state.next_index.0, unacked_entries: backlog.entries };
             let queue = closed_counts(*cursor, &attachments, contents).map(Box::new);

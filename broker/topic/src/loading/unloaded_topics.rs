@@ -12,6 +12,7 @@ use crate::subscriptions::{expiry_ms, follows_retention};
 use crate::unloaded_stats::{LEAD, StoredBacklog, UnloadedTopic};
 use futures::StreamExt as _;
 use geminga_broker_catalog::InactiveDeleteMode;
+use geminga_broker_catalog::reserved::TABLE_SUBSCRIPTION;
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::policies::TopicPolicies;
 use geminga_broker_storage::compacted::Summary;
@@ -143,7 +144,11 @@ pub(super) fn due_ms(
     });
     let evicts = rules.evict_above_bytes().is_some_and(|limit| backlogs.iter().any(|it| it.bytes > limit));
     let offload = context.tier.as_ref().map(|_| &policies.offload);
-    if is_inactive || evicts || offload.is_some_and(|it| it.has_due(state.segments(), now_ms)) {
+    if is_inactive
+        || evicts
+        || needs_table_copy(policies, state, cursors)
+        || offload.is_some_and(|it| it.has_due(state.segments(), now_ms))
+    {
         return Some(0);
     }
     let expiries = cursors
@@ -157,6 +162,18 @@ pub(super) fn due_ms(
         .chain(state.next_trim_ms(floor, rules.retention, now_ms))
         .chain(offload.and_then(|it| offload::due(state.segments(), 0, it, now_ms, |_| None).wake_ms))
         .min()
+}
+
+/// Whether the topic has messages for its table, or keeps messages for one that is disabled.
+fn needs_table_copy(policies: &TopicPolicies, state: &State, cursors: &Subscriptions) -> bool {
+    let cursor = cursors.iter().find(|(name, ..)| name.as_str() == TABLE_SUBSCRIPTION);
+    match (policies.table, cursor) {
+        (Some(rule), Some((.., image))) if rule.id.is_some() => {
+            state.rank(image.acked.floor).0 < state.totals().0
+        }
+        (Some(_), _) => state.next_index.0 > 0,
+        (None, cursor) => cursor.is_some(),
+    }
 }
 
 /// When the copy of the log's start is deleted, if the topic has no more messages in the object store.

@@ -154,6 +154,8 @@ impl BundleSizes {
 #[derive(Default)]
 struct TenantSizes {
     bundles: HashMap<Bundle, BundleSizes>,
+    /// The files of its Iceberg tables. Every broker has their records.
+    tables: Option<Share>,
     totals: Arc<Totals>,
 }
 
@@ -223,7 +225,7 @@ impl StorageTable {
     /// bundle until another broker reports them.
     pub fn assign(&self, tenant: &TenantName, assigned: &HashMap<Bundle, OwnerEpoch>) {
         let mut table = self.table.lock();
-        let TenantSizes { bundles, totals } = table.0.entry(tenant.clone()).or_default();
+        let TenantSizes { bundles, totals, .. } = table.0.entry(tenant.clone()).or_default();
         for (_, sizes) in bundles.iter_mut().filter(|(bundle, _)| !assigned.contains_key(bundle)) {
             // A topic is loaded if this broker acquired the bundle after the assignment was read.
             let is_in_use = sizes.topics.values().any(|share| Arc::strong_count(share) > 1);
@@ -271,6 +273,15 @@ impl StorageTable {
         }
     }
 
+    /// Sets the size of a tenant's tables.
+    pub fn set_tables(&self, tenant: &TenantName, bytes: u64) {
+        if let Some(TenantSizes { tables, totals, .. }) = self.table.lock().0.get_mut(tenant) {
+            let share = tables.get_or_insert_with(|| Share::new(totals, OwnerEpoch(0), Size::default()));
+            share.set_stored(bytes);
+            share.offloaded.store(bytes, Relaxed);
+        }
+    }
+
     /// Forgets a tenant's bundles that no longer exist.
     pub fn retain(&self, tenant: &TenantName, exists: impl Fn(&Bundle) -> bool) {
         let mut table = self.table.lock();
@@ -300,7 +311,9 @@ impl StorageTable {
 
     /// A tenant's size in the whole cluster.
     pub fn total(&self, tenant: &TenantName) -> Size {
-        self.table.lock().bundles(tenant).map(|(_, sizes)| sizes.total()).fold(Size::default(), Size::plus)
+        let table = self.table.lock();
+        let tables = table.0.get(tenant).and_then(|it| it.tables.as_ref()).map(Share::size);
+        table.bundles(tenant).map(|(_, sizes)| sizes.total()).fold(tables.unwrap_or_default(), Size::plus)
     }
 }
 

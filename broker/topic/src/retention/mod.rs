@@ -172,14 +172,24 @@ impl Retention {
         let log = &topic.log;
         let now_ms = topic.wall_ms();
         let end = log.end();
-        let oldest = subs.lowest_floor().map(|floor| log.settle(floor)).filter(|floor| *floor < end);
+        let backlog_from =
+            |floor: Option<Position>| floor.map(|floor| log.settle(floor)).filter(|floor| *floor < end);
+        let lowest = backlog_from(subs.lowest_floor());
+        // The history that a new table copies, or a failed catalog, must not block producers.
+        let [largest, oldest] = topic.policies.backlog.blocks_producers().map(|blocks| {
+            if blocks && subs.table_copy.is_some() {
+                backlog_from(subs.lowest_floor_besides_table())
+            } else {
+                lowest
+            }
+        });
         let (floor, retention) = self.trim_limits(topic, subs);
         let postponed = |at_ms| (at_ms <= now_ms).then(|| topic.context.held_until_ms(&topic.name)).flatten();
         View {
             now_ms,
             oldest,
             end,
-            backlog_bytes: oldest.map_or(0, |floor| log.size_between(floor, end)),
+            backlog_bytes: largest.map_or(0, |floor| log.size_between(floor, end)),
             trim_at_ms: log.next_trim_ms(floor, retention, now_ms).map(|at| postponed(at).unwrap_or(at)),
         }
     }

@@ -10,7 +10,7 @@ use crate::sink::ConsumerClosed;
 use crate::state::TopicState;
 use crate::subscriptions::replicated_flag;
 use crate::subscriptions::reserved_names::check_name;
-use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::reserved::is_copying;
 use geminga_broker_dispatch::{ConsumerKey, SubscriptionType};
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::cursor::{Acked, CursorId, CursorImage, LOST_CURSORS, Log as _, WriteError};
@@ -237,8 +237,8 @@ pub(crate) fn create(
     let names =
         || subs.iter().filter(|sub| sub.is_durable()).map(|sub| &sub.name).chain(subs.creating.keys());
     let count =
-        || names().filter(|name| !is_replicator(name.as_str()) && **name != *UNCLAIMED_SUBSCRIPTION).count();
-    if !is_replicator(name.as_str())
+        || names().filter(|name| !is_copying(name.as_str()) && **name != *UNCLAIMED_SUBSCRIPTION).count();
+    if !is_copying(name.as_str())
         && topic.policies.limits.subscriptions.is_some_and(|max| count() as u64 >= max)
     {
         let text = "Exceed the maximum number of subscriptions of the topic";

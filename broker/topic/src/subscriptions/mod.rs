@@ -21,6 +21,7 @@
 //! | `redelivery_counts` | the stored form of redelivery counts |
 //! | `expiry` | deleting subscriptions that have had no consumer for too long |
 //! | `replication` | replicators and replicated subscriptions |
+//! | `table_copy` | the subscription of the topic's Iceberg table |
 //! | `unclaimed` | the placeholder that keeps messages for the first subscription |
 //! | `followers` | subscriptions that keep nothing beyond the retention |
 //! | `ephemeral_hold` | keeping the backlog of work queues that have no cursor |
@@ -61,6 +62,7 @@ pub(crate) mod set_aside;
 mod subscribe_rate;
 pub(crate) mod subscription;
 pub(crate) mod table;
+pub(crate) mod table_copy;
 mod tracked_map;
 pub(crate) mod transactional;
 pub(crate) mod unacked_runs;
@@ -121,5 +123,6 @@ pub(crate) fn handle(
 pub(crate) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState) {
     backpressure::release_grants(subs, topic);
     replication::markers::finish_turn(subs, topic);
+    table_copy::finish_turn(subs, topic);
     persist::persist_due(subs, topic);
 }

@@ -1,13 +1,13 @@
 //! The names of subscriptions that clients may not use.
 
 use geminga_broker_catalog::clusters::{PREFIX, is_replicator};
-use geminga_broker_catalog::reserved::PROTOCOL_SUBSCRIPTIONS;
+use geminga_broker_catalog::reserved::{PROTOCOL_SUBSCRIPTIONS, TABLE_SUBSCRIPTION};
 use geminga_broker_rules::TopicError;
 use geminga_common::names::SubscriptionName;
 
-/// Whether a protocol keeps its messages with this subscription, so that nobody else may use, move or delete it.
+/// Whether a protocol or a table keeps its messages with this subscription, so that nobody else may use, move or delete it.
 pub fn is_reserved(name: &SubscriptionName) -> bool {
-    PROTOCOL_SUBSCRIPTIONS.contains(&name.as_str())
+    PROTOCOL_SUBSCRIPTIONS.contains(&name.as_str()) || name.as_str() == TABLE_SUBSCRIPTION
 }
 
 /// Refuses a name that is reserved for replicators.

@@ -111,7 +111,7 @@ pub(crate) struct Counters {
     pub(crate) messages_out: u64,
     pub(crate) bytes_out: u64,
     /// Entries expired by TTL, by a backlog quota or on request.
-    pub(super) expired: u64,
+    pub(crate) expired: u64,
     /// Entries skipped because they are permanently lost.
     pub(super) lost: u64,
     pub(super) last_expired_ms: u64,

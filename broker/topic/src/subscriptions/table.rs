@@ -14,7 +14,7 @@ use crate::sink::{ConsumerClosed, ConsumerSink, WriteGrant};
 use crate::state::TopicState;
 use crate::state::continuation::Resume;
 use crate::subscriptions::subscription::replicated_property::take_replicated_flag;
-use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::reserved::{TABLE_SUBSCRIPTION, is_copying};
 use geminga_broker_dispatch::ConsumerKey;
 use geminga_broker_rules::Reply;
 use geminga_broker_rules::policies::TopicPolicies;
@@ -35,6 +35,18 @@ pub(crate) struct Creating {
     /// The new subscription's start. Entries from here on must not be trimmed while its cursor is written.
     pub(super) start: Position,
     pub(super) replies: Vec<Reply<()>>,
+}
+
+/// The state of the copy into an Iceberg table.
+#[derive(Default)]
+pub(crate) struct TableCopy {
+    /// The table with which the topic was last compared.
+    pub(crate) table_id: Option<u64>,
+    /// Whether that has happened since the topic was loaded. A TTL moves the subscription, so it cannot tell.
+    pub(crate) is_compared: bool,
+    /// Set from the moment when the topic asks for a copy until it is complete: since when a message has waited.
+    pub(crate) since_ms: Option<u64>,
+    pub(crate) error: Option<String>,
 }
 
 /// Starts to copy the topic to the named cluster, until the result is dropped.
@@ -60,6 +72,8 @@ pub(crate) struct Subscriptions {
     /// `None` unless the topic is replicated.
     pub(crate) replication: Option<Box<Replication>>,
     pub(super) start_replicator: StartReplicator,
+    /// `None` unless the topic is copied into an Iceberg table.
+    pub(crate) table_copy: Option<Box<TableCopy>>,
     /// A producer other than a replicator has connected since the topic was loaded.
     pub(super) has_had_producer: bool,
     pub(super) cursors: CursorLog,
@@ -93,6 +107,7 @@ impl Subscriptions {
             ephemeral: EphemeralHold::load(topic, attachments),
             announced: Announced::default(),
             replication: None,
+            table_copy: None,
             start_replicator,
             has_had_producer: false,
             cursors,
@@ -150,9 +165,9 @@ impl Subscriptions {
         self.by_name.get_mut(self.by_consumer.get(&key)?)
     }
 
-    /// The number of subscriptions, without those of replicators.
+    /// The number of subscriptions, without those of replicators and of a table.
     pub(crate) fn count(&self) -> usize {
-        self.iter().filter(|sub| !is_replicator(sub.name.as_str())).count()
+        self.iter().filter(|sub| !is_copying(sub.name.as_str())).count()
     }
 
     /// The number of consumers, without replicators.
@@ -188,6 +203,11 @@ impl Subscriptions {
     /// The lowest floor of a durable subscription, as it is in memory.
     pub(crate) fn lowest_floor(&self) -> Option<Position> {
         self.by_name.lowest_floor()
+    }
+
+    /// Like [`Self::lowest_floor`], without the subscription of a table.
+    pub(crate) fn lowest_floor_besides_table(&self) -> Option<Position> {
+        self.by_name.lowest_floor_besides(self.by_name.get(TABLE_SUBSCRIPTION).map(|sub| sub.incarnation))
     }
 
     /// The position below which no durable subscription needs entries, even after a crash; `None` if there is none.

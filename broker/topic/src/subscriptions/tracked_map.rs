@@ -157,12 +157,19 @@ impl TrackedMap {
 
     /// The lowest floor of the durable subscriptions.
     pub(super) fn lowest_floor(&self) -> Option<Position> {
-        let scan = || self.all.values().filter_map(durable_floor).min();
+        self.lowest_floor_besides(None)
+    }
+
+    /// The same without the subscription of this incarnation.
+    pub(super) fn lowest_floor_besides(&self, excepted: Option<u64>) -> Option<Position> {
+        let floor_of = |sub: &Subscription| durable_floor(sub).filter(|_| Some(sub.incarnation) != excepted);
+        let scan = || self.all.values().filter_map(floor_of).min();
         if self.all_active {
             return scan();
         }
-        let active = self.indexes.active.iter().filter_map(|name| durable_floor(self.all.get(name)?));
-        let lowest = active.chain(self.indexes.floors.first().map(|(floor, _)| *floor)).min();
+        let active = self.indexes.active.iter().filter_map(|name| floor_of(self.all.get(name)?));
+        let inactive = self.indexes.floors.iter().find(|(_, incarnation)| Some(*incarnation) != excepted);
+        let lowest = active.chain(inactive.map(|(floor, _)| *floor)).min();
         debug_assert_eq!(lowest, scan());
         lowest
     }

@@ -197,6 +197,7 @@ impl TopicTask {
             set_aside: crate::subscriptions::set_aside::snapshot(&self.subscriptions, topic),
             created_ms: topic.log.created_ms(),
             properties: topic.log.properties().clone(),
+            table: subscriptions::table_copy::snapshot(&self.subscriptions, topic, &subscriptions),
             subscriptions,
             replicators: replication::snapshot(&self.subscriptions, topic),
             quota: QuotaSnapshot {

@@ -47,6 +47,9 @@ pub enum Verb {
     },
     /// Close all topics of a namespace and release its bundles. Clients reconnect.
     Unload(Namespace),
+    /// Copy all topics of a namespace into Iceberg tables.
+    #[command(subcommand)]
+    Table(super::tables::NamespaceVerb),
     /// Show or change the policies that a namespace's topics inherit.
     #[command(subcommand)]
     Policies(policies::Verb<Namespace>),
@@ -79,6 +82,7 @@ impl Verb {
                 client.call(Method::PUT, &name.resource().at("unload")).await?;
                 out.done(format_args!("Unloaded namespace {}.", name.namespace))
             }
+            Self::Table(verb) => verb.run(session).await,
             Self::Policies(verb) => verb.run(session).await,
             Self::Grants(verb) => verb.run(session).await,
         }

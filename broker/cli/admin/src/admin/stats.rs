@@ -31,6 +31,7 @@ const TOPIC: &[Column<PartitionedStats>] = &[
     ("Backlog messages", |it| messages(it.total.extended)),
     ("Backlog size", |it| size(it.total.backlog_size)),
     ("Last publish", |it| time(it.total.last_publish_time_stamp)),
+    ("Table lag", |it| text(it.total.table.as_ref().map(super::tables::lag))),
     ("Producers wait for", |it| text(&it.total.publish_wait_reason)),
     ("Broker", |it| text(&it.total.owner_broker)),
 ];

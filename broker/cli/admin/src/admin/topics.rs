@@ -1,7 +1,7 @@
 //! `geminga admin topics`.
 
 use super::scope::{Scope as _, Topic};
-use super::{browse, compaction, grants, policies, stats};
+use super::{browse, compaction, grants, policies, stats, tables};
 use crate::client::Client;
 use crate::confirm::{Consent, Loss};
 use crate::output::{Column, note};
@@ -56,7 +56,7 @@ pub enum Verb {
         #[command(flatten)]
         query: browse::Query,
     },
-    /// Delete a topic with its messages, subscriptions and schemas.
+    /// Delete a topic with its messages, subscriptions, schemas and table.
     #[command(alias = "rm")]
     Delete {
         #[command(flatten)]
@@ -77,6 +77,9 @@ pub enum Verb {
     Unload(Topic),
     /// Compact a topic to the latest message of each key.
     Compact(compaction::Args),
+    /// Copy a topic into an Iceberg table, for queries with SQL.
+    #[command(subcommand)]
+    Table(tables::TopicVerb),
     /// Show or change a topic's policies.
     #[command(subcommand)]
     Policies(policies::Verb<Topic>),
@@ -134,7 +137,7 @@ impl Verb {
             Self::Browse { name, query } => query.show(session, name.resource().at("messages")).await,
             Self::Delete { name: Topic { topic }, force, consent } => {
                 let all = partitions(client, &topic).await?;
-                let action = format!("delete topic {topic}");
+                let action = format!("delete topic {topic}{}", tables::mention(client, &topic).await);
                 let loss = Loss::stored(client, &all).await?;
                 consent.run(session, &action, loss, delete(client, &topic, &all, force)).await
             }
@@ -160,6 +163,7 @@ impl Verb {
                 out.done(format_args!("Unloaded topic {}.", name.topic))
             }
             Self::Compact(args) => args.run(session).await,
+            Self::Table(verb) => verb.run(session).await,
             Self::Policies(verb) => verb.run(session).await,
             Self::Grants(verb) => verb.run(session).await,
         }

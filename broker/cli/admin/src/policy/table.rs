@@ -67,6 +67,7 @@ pub(crate) static POLICIES: &[Policy] = &[
     both("persistence", "persistence", fields(PERSISTENCE)),
     namespace("preferred-zone", "preferredZone", Single(Kind::Name)),
     both("offload", "offloadPolicies", fields(OFFLOAD)),
+    both("table", "table", fields(TABLE)),
     namespace("offload-threshold", "offloadThreshold", Single(Or(&BYTES, "off", -1))).put().fixed(),
     namespace("offload-age", "offloadThresholdInSeconds", Single(Or(&SECONDS, "off", -1))).put().fixed(),
     namespace("offload-deletion-lag", "offloadDeletionLagMs", Single(MILLISECONDS)).put(),
@@ -124,6 +125,11 @@ const INACTIVE_TOPICS: &[Field] = &[
         ]),
         Default("no-subscriptions"),
     ),
+];
+const TABLE: &[Field] = &[
+    Field("enabled", "enabled", Switch, Default("on")),
+    Field("commit-interval", "commitIntervalSeconds", SECONDS, Default("1m")),
+    Field("retention", "retentionSeconds", Or(&SECONDS, "unlimited", 0), UNLIMITED),
 ];
 const AUTO_TOPICS: &[Field] = &[
     Field("enabled", "allowAutoTopicCreation", Switch, Default("on")),

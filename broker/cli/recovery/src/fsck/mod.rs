@@ -8,7 +8,9 @@
 
 mod references;
 mod report;
+mod tables;
 
+pub use geminga_broker_iceberg::Jobs;
 pub use report::{Finding, FsckError, Owner, Report};
 
 use crate::lists::Lists;
@@ -28,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const PAGE: usize = 1000;
 
 /// Compares the stores with the metadata. With `read_back`, also reads
-/// every referenced object and verifies its checksums.
+/// every referenced object of a topic and verifies its checksums. `jobs` reads the manifests of tables.
 ///
 /// # Errors
 /// See [`FsckError`].
@@ -37,6 +39,7 @@ pub async fn fsck(
     cluster: &str,
     stores: &[Store],
     read_back: bool,
+    jobs: Option<&Jobs>,
 ) -> Result<Report, FsckError> {
     let mut listings = Vec::new();
     for store in stores {
@@ -47,6 +50,7 @@ pub async fn fsck(
     let mut report = Report::default();
     let mut names = references(&lists, &mut report).await?;
     names.keys().try_for_each(|name| blobs_of(stores, *name).map(drop))?;
+    tables::check(meta, cluster, stores, &mut listings, jobs, &mut report).await?;
     for (store, mut listing) in stores.iter().zip(listings) {
         if store.name == StoreName::DEFAULT {
             report.add_logs(

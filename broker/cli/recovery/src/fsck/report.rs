@@ -136,6 +136,14 @@ pub enum Finding {
     /// An object or record of a write-ahead log is missing or corrupt.
     #[error("damaged: {0}")]
     Wal(WalError),
+    /// A file of an Iceberg table is missing or has the wrong size, or its manifests cannot be read.
+    #[error("table of {topic}: {what}")]
+    Table {
+        /// The table's topic.
+        topic: String,
+        /// The problem.
+        what: String,
+    },
     /// A metadata record cannot be decoded. Its objects are reported as unknown.
     #[error("unreadable record: {record}: {why}; its objects are reported as unknown")]
     Unreadable {
@@ -150,7 +158,7 @@ impl Coded for Finding {
     fn code(&self) -> Code {
         match self {
             Finding::Missing { .. } | Finding::MissingCopy { .. } => Code::OBJECT_MISSING,
-            Finding::Damaged { .. } => Code::OBJECT_DAMAGED,
+            Finding::Damaged { .. } | Finding::Table { .. } => Code::OBJECT_DAMAGED,
             Finding::Condemned { .. } => Code::OBJECT_CONDEMNED,
             Finding::TooNew { .. } => Code::FORMAT_TOO_NEW,
             Finding::Unknown { .. } => Code::OBJECT_UNKNOWN,

@@ -41,7 +41,11 @@ pub async fn plan(
     let mut is_claimed = false;
     for store in stores {
         let is_own = check_identity(meta, cluster, store, &mut plan).await?;
-        let (listed, uploads) = bucket(&*store.blobs, cluster).await?;
+        let (mut listed, mut uploads) = bucket(&*store.blobs, cluster).await?;
+        // Tables are not rebuilt. Their files stay, and engines can still read them.
+        let tables = geminga_offload::key::tables_prefix(cluster);
+        listed.retain(|key, _| !key.starts_with(&tables));
+        uploads.retain(|(key, _)| !key.starts_with(&tables));
         if !is_own && !listed.is_empty() {
             return Err(RebuildError::Unclaimed(store.place.clone(), cluster.to_owned()));
         }

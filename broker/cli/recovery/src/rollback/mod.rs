@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`adopt_manifests`] | Write-ahead logs that have been flushed or collected |
 //! | [`Relocation`] | Ledgers that have moved to other bookies, or have been closed |
-//! | [`Reconciliation`] | Ledgers that have been offloaded, replaced or deleted |
+//! | [`Reconciliation`] | Ledgers that have been offloaded, replaced or deleted; tables that have had commits |
 //!
 //! No broker may run. Each step can be repeated, and none deletes data that can still be read.
 
@@ -17,6 +17,7 @@ mod error;
 mod inventory;
 mod reconciliation;
 mod successors;
+mod table;
 mod topic;
 
 pub use context::Reconciliation;
@@ -24,6 +25,7 @@ pub use error::ReconcileError;
 pub use geminga_broker_storage::repair::{RelocateError, Relocation};
 pub use geminga_broker_wal::{Config as WalConfig, Deps as WalDeps, Logs, adopt_manifests};
 pub use reconciliation::Report;
+pub use table::TableChange;
 pub use topic::{TopicChanges, View};
 
 use crate::running_brokers::live_brokers;

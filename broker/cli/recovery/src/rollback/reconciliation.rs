@@ -3,8 +3,9 @@
 use super::context::{Context, Reconciliation};
 use super::error::ReconcileError;
 use super::inventory::Inventory;
+use super::table::TableChange;
 use super::topic::TopicChanges;
-use super::{cursor_log, topic};
+use super::{cursor_log, table, topic};
 use geminga_common::metadata::cluster_level::{self, Level};
 use geminga_common::metadata::keys::Keys;
 use std::collections::BTreeMap;
@@ -16,6 +17,8 @@ pub struct Report {
     pub adopted: Vec<String>,
     /// The changed topics.
     pub topics: BTreeMap<String, TopicChanges>,
+    /// The changed Iceberg tables, by topic.
+    pub tables: BTreeMap<String, TableChange>,
     /// Cursor logs that continue in a ledger from after the backup.
     pub continued_logs: usize,
     /// Cursor logs that were deleted, and have no successor.
@@ -45,6 +48,14 @@ impl Reconciliation<'_> {
             let name = context.keys.topic_of_key(&key).map_or(key, |name| name.to_string());
             match result {
                 Ok(changes) => drop(report.topics.insert(name, changes)),
+                Err(error) => report.failures.push((name, error)),
+            }
+        }
+        let prefix = context.keys.all_tables_prefix();
+        for (key, result) in context.each(&prefix, async |it| table::reconcile(&context, it).await).await? {
+            let name = context.keys.table_of_key(&key).map_or(key, |name| name.to_string());
+            match result {
+                Ok(change) => drop(report.tables.insert(name, change)),
                 Err(error) => report.failures.push((name, error)),
             }
         }

@@ -10,7 +10,7 @@ use geminga_offload::state::Garbage;
 const STRANGER: &str = "test/202611/00/9/9-0000000000000009";
 
 async fn check(story: &OffloadRig, whole: bool) -> Report {
-    fsck(&story.rig.meta.inner, "test", &super::only("s3://here", &story.blobs), whole).await.unwrap()
+    fsck(&story.rig.meta.inner, "test", &super::only("s3://here", &story.blobs), whole, None).await.unwrap()
 }
 
 /// Runs fsck and returns the kind of each finding, in order.

@@ -126,7 +126,8 @@ async fn archive_nodes_are_scheduled_for_deletion_only_when_their_topic_is_creat
         let node = key::object("test", 0, topic, key::ARCHIVE_NODE, key::AttemptId(attempt));
         blobs.put(&node, vec!["node".into()], u64::MAX).await.unwrap();
         assert_eq!(carried_out(meta.clone(), &blobs, &Options::default()).await.unwrap().findings, []);
-        let report = crate::fsck::fsck(&*meta, "test", &super::only(PLACE, &blobs), true).await.unwrap();
+        let report =
+            crate::fsck::fsck(&*meta, "test", &super::only(PLACE, &blobs), true, None).await.unwrap();
         assert_eq!((report.to_be_removed, report.findings.len() as u64), (1, attempt - 1));
     }
 }
@@ -135,7 +136,9 @@ async fn archive_nodes_are_scheduled_for_deletion_only_when_their_topic_is_creat
 async fn a_long_history_is_rebuilt_into_an_archive_and_checked_at_each_stage() {
     let old = OffloadRig::new();
     let check = async |story: &OffloadRig| {
-        crate::fsck::fsck(&*story.rig.meta, "test", &super::only(PLACE, &story.blobs), true).await.unwrap()
+        crate::fsck::fsck(&*story.rig.meta, "test", &super::only(PLACE, &story.blobs), true, None)
+            .await
+            .unwrap()
     };
     let mut owner = old.rig.open().await;
     let all = owner.append(0..1105).await;

@@ -8,8 +8,9 @@ use geminga_offload::blob::sim::Fault;
 use geminga_offload::state::{Change as OffloadChange, OffloadState};
 
 async fn findings(story: &OffloadRig, whole: bool) -> (usize, Vec<Finding>) {
-    let report =
-        fsck(&story.rig.meta.inner, "test", &super::only("s3://here", &story.blobs), whole).await.unwrap();
+    let report = fsck(&story.rig.meta.inner, "test", &super::only("s3://here", &story.blobs), whole, None)
+        .await
+        .unwrap();
     (report.referenced, report.findings)
 }
 

@@ -6,8 +6,8 @@ use crate::state::TopicState;
 use crate::subscriptions::subscription::Subscription;
 use crate::subscriptions::unclaimed::{RELEASED_PROPERTY, UNCLAIMED_SUBSCRIPTION};
 use crate::subscriptions::{Subscriptions, admin, attach};
-use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::reserved::LEASE_CONSUMER;
+use geminga_broker_catalog::reserved::is_copying;
 use geminga_broker_rules::TopicError;
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
 use geminga_common::ids::Position;
@@ -37,7 +37,7 @@ impl TopicHandle {
     pub async fn keep_unclaimed(&self) -> Result<(), TopicError> {
         self.with_subscriptions(|subs, topic, reply| {
             let counts = |sub: &Subscription| {
-                (sub.is_durable() && !is_replicator(sub.name.as_str()))
+                (sub.is_durable() && !is_copying(sub.name.as_str()))
                     || sub.consumers.values().any(|it| it.spec.name == LEASE_CONSUMER)
             };
             if subs.iter().any(counts) || subs.creating.keys().any(|name| *name != *UNCLAIMED_SUBSCRIPTION) {

@@ -1,43 +1,53 @@
 //! Reads Avro's binary encoding, and writes JSON with the fields in their order.
 
-use super::avro_types::{AvroTypes, branch_name, items};
-use super::{DEPTH_MAX, Style, work_max};
+use crate::input::Input;
+use crate::limits::{DEPTH_MAX, work_max};
+use crate::types::{AvroTypes, branch_name, items};
 use serde_json::Value;
 use std::fmt::Write as _;
 
+/// How Avro values are written in JSON.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Style {
+    /// As people write them: a union is just its value.
+    Plain,
+    /// For another version of the schema: a union names its branch, and a string is written like bytes.
+    Exact,
+}
+
 /// `None` unless `input` is exactly one value of the type.
-pub(super) fn convert(types: &AvroTypes, input: &[u8], style: Style) -> Option<String> {
-    let mut reader = Reader { types, input, style, out: String::new(), out_max: work_max(input.len()) };
+#[must_use]
+pub fn to_json(types: &AvroTypes, input: &[u8], style: Style) -> Option<String> {
+    let out_max = work_max(input.len());
+    let mut reader = Reader { types, input: Input(input), style, out: String::new(), out_max };
     reader.value(&types.root, 0)?;
-    reader.input.is_empty().then_some(reader.out)
+    reader.input.0.is_empty().then_some(reader.out)
+}
+
+/// Converts the value of the type `kind` at the start of `input`. `None` also if it takes more than about `out_max` bytes.
+pub fn next_as_json(
+    types: &AvroTypes,
+    kind: &Value,
+    input: &mut Input<'_>,
+    out_max: usize,
+) -> Option<String> {
+    let mut reader =
+        Reader { types, input: Input(input.0), style: Style::Plain, out: String::new(), out_max };
+    reader.value(kind, 0)?;
+    let used = input.0.len() - reader.input.0.len();
+    let json = reader.out;
+    input.take(used).map(|_| json)
 }
 
 struct Reader<'a> {
     types: &'a AvroTypes,
-    input: &'a [u8],
+    input: Input<'a>,
     style: Style,
     out: String,
     out_max: usize,
 }
 
-impl<'a> Reader<'a> {
-    fn long(&mut self) -> Option<i64> {
-        let zigzag = prost::encoding::decode_varint(&mut self.input).ok()?;
-        Some((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
-    }
-
-    fn index(&mut self) -> Option<usize> {
-        self.long()?.try_into().ok()
-    }
-
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        self.input.split_off(..length)
-    }
-
-    fn sized(&mut self) -> Option<&'a [u8]> {
-        self.index().and_then(|length| self.take(length))
-    }
-
+impl Reader<'_> {
     fn put(&mut self, value: impl Into<Value>) -> Option<()> {
         write!(self.out, "{}", value.into()).ok()
     }
@@ -69,12 +79,10 @@ impl<'a> Reader<'a> {
     /// Reads the items of an array or a map.
     fn blocks(&mut self, item: &dyn Fn(&mut Self) -> Option<()>) -> Option<()> {
         loop {
-            let count = match self.long()? {
-                0 => return Some(()),
-                // A negative count is followed by the size of the block.
-                count @ ..0 => self.long().map(|_| count.unsigned_abs())?,
-                count => count.unsigned_abs(),
-            };
+            let count = self.input.block()?;
+            if count == 0 {
+                return Some(());
+            }
             for _ in 0..count {
                 item(self)?;
                 self.out.push(',');
@@ -88,22 +96,24 @@ impl<'a> Reader<'a> {
         match types.describe(kind) {
             _ if depth > DEPTH_MAX || self.out.len() > self.out_max => None,
             ("null", _) => self.put(()),
-            ("boolean", _) => self.take(1).filter(|it| it[0] < 2).and_then(|it| self.put(it[0] == 1)),
-            ("int" | "long", _) => self.long().and_then(|it| self.put(it)),
+            ("boolean", _) => self.input.boolean().and_then(|it| self.put(it)),
+            ("int" | "long", _) => self.input.long().and_then(|it| self.put(it)),
             ("float", _) => {
-                let number = f32::from_le_bytes(self.take(4)?.try_into().ok()?);
+                let number = self.input.float()?;
                 self.put_float(number.is_finite(), number)
             }
             ("double", _) => {
-                let number = f64::from_le_bytes(self.take(8)?.try_into().ok()?);
+                let number = self.input.double()?;
                 self.put_float(number.is_finite(), number)
             }
             ("string", _) if self.style == Style::Plain => {
-                self.sized().and_then(|it| self.put(str::from_utf8(it).ok()?))
+                self.input.sized().and_then(|it| self.put(str::from_utf8(it).ok()?))
             }
-            ("string" | "bytes", _) => self.sized().and_then(|it| self.put_bytes(it)),
-            ("fixed", it) => self.take(it["size"].as_u64()? as usize).and_then(|it| self.put_bytes(it)),
-            ("enum", it) => items(&it["symbols"]).get(self.index()?).and_then(|it| self.put(it.as_str()?)),
+            ("string" | "bytes", _) => self.input.sized().and_then(|it| self.put_bytes(it)),
+            ("fixed", it) => self.input.take(it["size"].as_u64()? as usize).and_then(|it| self.put_bytes(it)),
+            ("enum", it) => {
+                items(&it["symbols"]).get(self.input.index()?).and_then(|it| self.put(it.as_str()?))
+            }
             ("array", it) => {
                 self.out.push('[');
                 self.blocks(&|reader| reader.value(&it["items"], depth))?;
@@ -112,7 +122,7 @@ impl<'a> Reader<'a> {
             ("map", it) => {
                 self.out.push('{');
                 self.blocks(&|reader| {
-                    let key = str::from_utf8(reader.sized()?).ok()?;
+                    let key = str::from_utf8(reader.input.sized()?).ok()?;
                     reader.put_member(key, &it["values"], depth)
                 })?;
                 self.close('}')
@@ -126,10 +136,10 @@ impl<'a> Reader<'a> {
                 self.close('}')
             }
             ("union", it) if self.style == Style::Plain => {
-                items(it).get(self.index()?).and_then(|it| self.value(it, depth))
+                items(it).get(self.input.index()?).and_then(|it| self.value(it, depth))
             }
             ("union", it) => {
-                let branch = items(it).get(self.index()?)?;
+                let branch = items(it).get(self.input.index()?)?;
                 self.out.push('{');
                 self.put_member(branch_name(branch), branch, depth)?;
                 self.close('}')

@@ -1,24 +1,27 @@
 //! An Avro definition whose named types are in a table, so that their uses are just full names.
 
-use super::DEPTH_MAX;
+use crate::limits::DEPTH_MAX;
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
 
 const PRIMITIVES: [&str; 8] = ["null", "boolean", "int", "long", "float", "double", "bytes", "string"];
 
-pub(crate) struct AvroTypes {
-    pub(crate) root: Value,
+/// A definition, with the types that it refers to.
+pub struct AvroTypes {
+    /// The type of a whole value.
+    pub root: Value,
     named: HashMap<String, Value>,
 }
 
 impl AvroTypes {
-    /// Each of `references` may use the types of earlier ones.
-    pub(crate) fn parse(definition: &[u8], references: &[(String, String)]) -> Result<Self, String> {
+    /// Each definition may use the types of earlier ones. The last is the root.
+    #[must_use]
+    pub fn new(definitions: Vec<Value>) -> Self {
         let mut types = Self { root: Value::Null, named: HashMap::new() };
-        for text in references.iter().map(|(_, text)| text.as_bytes()).chain([definition]) {
-            types.root = types.collect(crate::avro::json(text)?, "");
+        for definition in definitions {
+            types.root = types.collect(definition, "");
         }
-        Ok(types)
+        types
     }
 
     /// Moves the named types of a definition to the table.
@@ -65,7 +68,7 @@ impl AvroTypes {
     }
 
     /// The kind of a type, such as `int`, `record` or `union`, and its definition.
-    pub(crate) fn describe<'a>(&'a self, kind: &'a Value) -> (&'a str, &'a Value) {
+    pub fn describe<'a>(&'a self, kind: &'a Value) -> (&'a str, &'a Value) {
         let definition = kind.as_str().and_then(|name| self.named.get(name)).unwrap_or(kind);
         match definition.as_str().or(definition["type"].as_str()) {
             Some("error") => ("record", definition),
@@ -76,7 +79,7 @@ impl AvroTypes {
     }
 
     /// A definition that needs no references. `None` if it would be too deep.
-    pub(crate) fn self_contained(&self) -> Option<Value> {
+    pub fn self_contained(&self) -> Option<Value> {
         self.expand(self.root.clone(), &mut HashSet::new(), 0)
     }
 
@@ -102,7 +105,7 @@ impl AvroTypes {
 
     /// A JSON Schema that accepts the type's values, however a client writes its logical types. It describes the
     /// fields of the outermost record.
-    pub(crate) fn json_schema(&self) -> Value {
+    pub fn json_schema(&self) -> Value {
         let record = self.describe(&self.root).1;
         let property = |field: &Value| {
             let branches = field["type"].as_array();
@@ -132,11 +135,11 @@ fn field_types(record: &mut Value) -> impl Iterator<Item = &mut Value> {
 }
 
 /// The items of a JSON array; none of another value.
-pub(super) fn items(value: &Value) -> &[Value] {
+pub fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// The name by which Avro's JSON encoding selects a branch of a union.
-pub(super) fn branch_name(kind: &Value) -> &str {
+pub fn branch_name(kind: &Value) -> &str {
     kind.as_str().or(kind["type"].as_str()).unwrap_or_default()
 }

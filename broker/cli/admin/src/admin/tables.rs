@@ -1,0 +1,198 @@
+//! `geminga admin topics table` and `geminga admin namespaces table`.
+
+use super::scope::{Namespace, Scope as _, Topic};
+use crate::client::Client;
+use crate::confirm::{Consent, Loss};
+use crate::error::coded;
+use crate::output::{Column, details};
+use crate::resource::Resource;
+use crate::session::Session;
+use crate::units::{duration, parse_duration, plural, size, text, time};
+use anyhow::Result;
+use geminga_api::tables::{TableLag, TablePolicy, TableStatus};
+use geminga_common::error::Code;
+use geminga_common::names::TopicName;
+use reqwest::Method;
+use std::time::Duration;
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum TopicVerb {
+    /// Create the table, and copy the topic's history and its new messages into it.
+    Enable {
+        #[command(flatten)]
+        name: Topic,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Stop copying. The table stays, and continues when it is enabled again.
+    Disable(Topic),
+    /// Show the table's size and lag.
+    Status(Topic),
+    /// Disable the table, and delete it with all its rows.
+    Drop {
+        #[command(flatten)]
+        name: Topic,
+        #[command(flatten)]
+        consent: Consent,
+    },
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum NamespaceVerb {
+    /// Give each topic a table from its first message on, unless the topic has its own policy.
+    Enable {
+        #[command(flatten)]
+        name: Namespace,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Stop copying. The tables stay.
+    Disable(Namespace),
+}
+
+/// A setting that is not given keeps its value.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub struct Settings {
+    /// The time between commits, from 5s to 1d. At first 1m.
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
+    commit_interval: Option<u32>,
+    /// How long the table keeps a row, or `unlimited`. At first unlimited.
+    #[arg(long, value_name = "TIME", value_parser = parse_retention)]
+    retention: Option<u32>,
+}
+
+fn parse_seconds(text: &str) -> Result<u32, String> {
+    let time = Some(parse_duration(text)?).filter(|it| it.subsec_nanos() == 0 && !it.is_zero());
+    time.and_then(|it| it.as_secs().try_into().ok())
+        .ok_or_else(|| "give whole seconds, from 1s to 100 years".to_owned())
+}
+
+fn parse_retention(text: &str) -> Result<u32, String> {
+    if text == "unlimited" { Ok(0) } else { parse_seconds(text) }
+}
+
+impl Settings {
+    async fn store(
+        self,
+        client: &Client,
+        owner: Resource,
+        current: Option<TablePolicy>,
+        enabled: bool,
+    ) -> Result<()> {
+        let current = current.unwrap_or_default();
+        let policy = TablePolicy {
+            enabled,
+            commit_interval_seconds: self.commit_interval.unwrap_or(current.commit_interval_seconds),
+            retention_seconds: self.retention.map_or(current.retention_seconds, u64::from),
+        };
+        client.write(Method::POST, &owner.at("table"), &policy).await
+    }
+}
+
+pub(super) fn lag(lag: &TableLag) -> String {
+    format!("{}, {} s", plural(lag.lag_messages, "message"), lag.lag_seconds)
+}
+
+fn seconds(seconds: u64) -> String {
+    if seconds == 0 { "unlimited".to_owned() } else { duration(Duration::from_secs(seconds)) }
+}
+
+const STATUS: &[Column<TableStatus>] = &[
+    ("Enabled", |it| text(it.policy.is_some_and(|it| it.enabled))),
+    ("Commit interval", |it| text(it.policy.map(|it| seconds(it.commit_interval_seconds.into())))),
+    ("Retention", |it| text(it.policy.map(|it| seconds(it.retention_seconds)))),
+    ("Catalog", |it| text(it.location.as_ref().map(|_| if it.external { "external" } else { "built-in" }))),
+    ("Location", |it| text(&it.location)),
+    ("Rows", |it| text(it.rows)),
+    ("Files", |it| text(it.files)),
+    ("Size", |it| size(it.bytes)),
+    ("Last commit", |it| time(it.last_commit)),
+    ("Lag", |it| lag(&it.lag)),
+    ("Missed messages", |it| text(it.missed_messages)),
+    ("Error", |it| text(it.lag.error.as_ref().or(it.maintenance_error.as_ref()))),
+];
+
+fn table_of(topic: &TopicName) -> Resource {
+    Resource::topic(topic).at("icebergTable")
+}
+
+/// Completes "delete topic T" if the topic has a table. The previous release has no such route.
+pub(super) async fn mention(client: &Client, topic: &TopicName) -> String {
+    let status = client.get::<TableStatus>(&table_of(topic)).await.ok().filter(|it| it.location.is_some());
+    status.map(|it| format!(" with its table of {}", plural(it.rows, "row"))).unwrap_or_default()
+}
+
+impl TopicVerb {
+    pub(super) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
+        let (Self::Enable { name, .. } | Self::Disable(name) | Self::Status(name) | Self::Drop { name, .. }) =
+            &self;
+        let topic = &name.topic;
+        let table = table_of(topic);
+        let status: TableStatus = client.get(&table).await?;
+        let disable = || Settings::default().store(client, name.resource(), status.policy, false);
+        match &self {
+            Self::Enable { settings, .. } => {
+                settings.store(client, name.resource(), status.policy, true).await?;
+                let created = client.call(Method::PUT, &table).await;
+                created.map_err(|error| {
+                    error.context(
+                        "the policy is set, but the table does not exist yet; the broker keeps trying",
+                    )
+                })?;
+                // This loads the partitions, which then keep their messages.
+                let status: TableStatus = client.get(&table).await?;
+                let tenant = topic.tenant();
+                let name = format!("{}.{}", topic.namespace().local(), topic.local());
+                out.done(match status.external {
+                    true => format!("Enabled table {tenant}.{name} in the external catalog."),
+                    false => format!(
+                        "Enabled table {name} in warehouse {tenant} of the catalog {}/iceberg.",
+                        client.url.trim_end_matches('/')
+                    ),
+                })
+            }
+            Self::Status(_) => out.show(&status, || details(&status, STATUS)),
+            _ if status.policy.is_none() && status.location.is_none() => Err(no_table(topic)),
+            Self::Disable(_) => {
+                disable().await?;
+                out.done(format_args!("Disabled the table of topic {topic}. It keeps its rows."))
+            }
+            Self::Drop { .. } if status.location.is_none() => Err(no_table(topic)),
+            Self::Drop { consent, .. } => {
+                let drop = async {
+                    disable().await?;
+                    client.call(Method::DELETE, &table).await
+                };
+                consent
+                    .run(
+                        session,
+                        &format!("delete the table of topic {topic}"),
+                        Loss::Exactly(status.rows),
+                        drop,
+                    )
+                    .await
+            }
+        }
+    }
+}
+
+fn no_table(topic: &TopicName) -> anyhow::Error {
+    coded(Code::BAD_REQUEST, format_args!("topic {topic} has no table"))
+}
+
+impl NamespaceVerb {
+    pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+        let (name, settings, enabled) = match self {
+            Self::Enable { name, settings } => (name, settings, true),
+            Self::Disable(name) => (name, Settings::default(), false),
+        };
+        let current = client.get_json_or_text(&name.resource().at("table")).await?;
+        settings.store(client, name.resource(), serde_json::from_value(current).ok(), enabled).await?;
+        out.done(format_args!(
+            "{} tables for namespace {}.",
+            if enabled { "Enabled" } else { "Disabled" },
+            name.namespace
+        ))
+    }
+}

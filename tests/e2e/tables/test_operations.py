@@ -1,0 +1,162 @@
+"""What operators do with tables, and what they see when a table is behind."""
+
+import json
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+
+import pytest
+
+from e2e.kafka.clients import NOW_MS, Kafka, Record, numbered
+from harness.presets import standalone, variables
+from harness.processes import capture
+from harness.rest import get_text, metric, request
+from harness.server import Server
+from harness.waiting import wait_until
+
+from . import faulty_worker
+from .table import Table
+
+pytestmark = pytest.mark.slow(1.5)
+
+
+@pytest.fixture(scope="module")
+def server(binary: str, tables_program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    started = standalone(binary, tmp_path_factory.mktemp("standalone"), "kafka")
+    started.environment |= variables("standalone_offload", removal_grace_s="0", settle_s="1", sweep_interval_s="1")
+    started.environment |= variables("standalone_broker_tables", program=str(faulty_worker.install(started.root, tables_program)))
+    with started:
+        yield started
+
+
+@pytest.fixture
+def broken(server: Server) -> Iterator[Path]:
+    """All workers fail while this file exists."""
+    yield (flag := server.root / "broken")
+    flag.unlink(missing_ok=True)
+
+
+def admin(server: Server, *arguments: str, status: int = 0) -> str:
+    found, output = capture(server.binary, "admin", *arguments, f"--http={server.http}")
+    assert found == status, output
+    return output
+
+
+def causes(table: Table) -> dict[str, str]:
+    return {finding["cause"]: finding["text"] for finding in table.call("GET", "explain")["findings"]}
+
+
+def test_enable_disable_and_drop(server: Server, kafka: Kafka, table: Table) -> None:
+    def command(verb: str, *flags: str, status: int = 0) -> str:
+        return admin(server, "topics", "table", verb, table.name, *flags, status=status)
+
+    assert "has no table" in command("disable", status=1)
+    assert "GM-" in command("enable", "--commit-interval=1s", status=1)
+    kafka.write(table.topic, numbered(3))
+    assert f"{server.http}/iceberg" in command("enable", "--commit-interval=5s", "--retention=30d")
+    table.copied(3)
+    with pytest.raises(HTTPError, match="409"):
+        table.call("DELETE", "icebergTable")
+    command("disable")
+    kafka.write(table.topic, numbered(2, 3))
+    assert "table_disabled" in causes(table) and len(table.rows()) == 3
+    command("enable")
+    assert [row["_offset"] for row in table.copied(5)] == list(range(5))
+    status = json.loads(command("status", "--output=json"))
+    assert status["policy"] == {"enabled": True, "commitIntervalSeconds": 5, "retentionSeconds": 30 * 86400}
+
+    files = table.files()
+    command("drop", "--yes")
+    assert table.status()["location"] is None
+    wait_until(lambda: not any(file.exists() for file in files), "the files are deleted")
+    command("enable")
+    assert len(table.copied(5)) == 5 and table.status()["location"] != status["location"]
+
+
+def test_a_table_goes_with_its_topic(server: Server, kafka: Kafka, table: Table) -> None:
+    kafka.write(table.topic, numbered(3))
+    table.enable()
+    table.copied(3)
+    files = table.files()
+    assert "with its table of 3 rows" in admin(server, "topics", "delete", table.name, status=1)
+    admin(server, "topics", "delete", table.name, "--force", "--yes")
+    wait_until(lambda: not any(file.exists() for file in files), "the files are deleted")
+    kafka.write(kafka.topic(name=table.topic), numbered(1, 7))
+    assert table.status()["location"] is None
+    table.enable()
+    assert table.values(1) == [{"value": numbered(1, 7)[0].value}]
+
+
+def test_a_failing_worker_only_grows_the_backlog(server: Server, kafka: Kafka, table: Table, broken: Path) -> None:
+    table.enable()
+    broken.touch()
+    kafka.write(table.topic, numbered(30), batch_num_messages=1)
+    status = table.wait_for(lambda status: status.get("error") and status["lagSeconds"], "the failure shows")
+    assert "this worker is broken" in status["error"] and (status["lagMessages"], status["rows"]) == (30, 0)
+    assert "this worker is broken" in causes(table)["table_failing"]
+    assert table.call("GET", "partitioned-stats?extended=true")["table"]["lagMessages"] == 30
+    assert 30 in metric(server.http, "geminga_table_lag_messages") and 1 in metric(server.http, "geminga_table_copy_failing")
+    assert "this worker is broken" in get_text(f"{server.http}/console/topic?topic={table.name}")
+    server.restart()
+    broken.unlink()
+    # No client loads the topic.
+    wait_until(lambda: 30 in metric(server.http, "geminga_table_rows"), "the table catches up")
+    table.wait_for(lambda status: not status["lagMessages"] and "error" not in status, "the failure is cleared")
+    assert "table_current" in causes(table)
+
+
+def test_messages_that_are_removed_first_are_counted(server: Server, kafka: Kafka, table: Table, broken: Path) -> None:
+    kafka.write(table.topic, numbered(2))
+    table.enable()
+    table.copied(2)
+    broken.touch()
+    kafka.write(table.topic, numbered(25, 2), batch_num_messages=1)
+    table.call("DELETE", "truncate")
+    kafka.write(table.topic, numbered(1, 27))
+    broken.unlink()
+    assert [row["_offset"] for row in table.copied(3)] == [0, 1, 27]
+    assert table.status()["missedMessages"] == 25 and "25 messages" in causes(table)["table_missed_messages"]
+    assert 25 in metric(server.http, "geminga_table_missed_messages_total")
+    wait_until(lambda: "GM-4032" in server.log.read_text(), "the log has a warning")
+
+
+def test_a_table_counts_against_the_quota(server: Server, kafka: Kafka, table: Table, seed: int) -> None:
+    tenant = f"tenants/{table.address.warehouse}"
+
+    def usage() -> Any:
+        return server.rest("GET", f"{tenant}/usage")["storageSize"]
+
+    server.rest("POST", f"{tenant}/quota", {"maxStorageBytes": 700_000})
+    kafka.write(table.topic, [Record(None, random.Random(seed).randbytes(500_000), (), NOW_MS)])
+    table.enable()
+    table.copied(1)
+    wait_until(lambda: usage() > 1_000_000, "the table counts")
+    wait_until(lambda: "storage_quota" in " ".join(causes(table)), "the quota is reached")
+    admin(server, "topics", "table", "drop", table.name, "--yes")
+    wait_until(lambda: usage() < 600_000, "the table no longer counts")
+
+
+def test_rows_expire(kafka: Kafka, table: Table) -> None:
+    kafka.write(table.topic, numbered(3))
+    table.enable()
+    table.copied(3)
+    table.enable(retentionSeconds=1)
+    table.wait_for(lambda status: status["rows"] == 0, "the rows have expired")
+    table.enable()
+    kafka.write(table.topic, numbered(1, 3))
+    assert [row["_offset"] for row in table.copied(1)] == [3]
+
+
+@pytest.mark.parametrize("missing", ["program", "store"])
+def test_enabling_says_what_is_missing(binary: str, tables_program: str, tmp_path: Path, missing: str) -> None:
+    server = standalone(binary, tmp_path) if missing == "program" else Server(binary, tmp_path / "data")
+    server.environment |= {"PATH": ""} if missing == "program" else {}
+    with server:
+        admin(server, "topics", "create", "orders")
+        advice = "cargo install --locked --path broker/tables" if missing == "program" else "offload.url"
+        assert advice in admin(server, "topics", "table", "enable", "orders", status=1)
+        assert advice in admin(server, "namespaces", "table", "enable", "public/default", status=1)
+        assert Table.of(server, "public/default/orders").status()["policy"] is None
+        assert request(server.http, "GET", "/iceberg/v1/public/namespaces/default/tables/orders")[0] == 404
