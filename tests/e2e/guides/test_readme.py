@@ -4,10 +4,14 @@ They use the default ports, so all stay in this file and run one at a time.
 """
 
 import json
+import os
 import re
+import signal
 import socket
 import ssl
+import subprocess
 from pathlib import Path
+from typing import Any
 from urllib.request import Request, urlopen
 
 import grpc
@@ -21,10 +25,12 @@ from e2e.mixed.test_all_pairs import TOPIC, exchange_messages
 from e2e.mqtt.clients import Mqtt
 from e2e.nsq.client import Nsq
 from e2e.rocketmq.clients import Client
+from e2e.tables import engines
 from harness import tools
 from harness.names import TOPICS
 from harness.ports import USUAL_PORTS, free_port
 from harness.server import Server
+from harness.waiting import wait_until
 
 from . import readme
 
@@ -63,6 +69,26 @@ def test_getting_started(language: str, binary: str, tmp_path: Path) -> None:
     with Server(binary, tmp_path / "data", ports=()) as server:
         assert server.url == "pulsar://127.0.0.1:6650" and not other_ports(server)
         assert "hello" in getattr(readme, language)(dict(blocks)[language], tmp_path)
+
+
+@pytest.mark.feature("tables")
+def test_the_guide_to_sql(binary: str, tables_program: str, tmp_path: Path) -> None:
+    page = (tools.GUIDES / "sql.md").read_text()
+    start, *steps, query = re.findall(r"^```sh\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
+    (result,) = re.findall(r"^```text\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
+    assert len(steps) == 3
+    (tmp_path / "geminga").symlink_to(binary)
+    (tmp_path / ".duckdbrc").write_text(engines.duckdb_setup())
+    path = f"{tmp_path}:{engines.install_duckdb()}/duckdb_cli:{os.environ['PATH']}"
+    shell: dict[str, Any] = {"cwd": tmp_path, "env": os.environ | {"PATH": path, "HOME": str(tmp_path)}, "text": True}
+    with subprocess.Popen(["bash", "-c", start], stdout=subprocess.PIPE, start_new_session=True, **shell) as server:
+        try:
+            assert server.stdout and server.stdout.readline().startswith("ready:")
+            for step in steps:
+                subprocess.check_call(["bash", "-c", step], **shell)
+            wait_until(lambda: subprocess.run(["bash", "-c", query], capture_output=True, **shell).stdout == result, "the result")
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
 
 
 def test_all_protocols_are_on_their_usual_ports(binary: str, tmp_path: Path) -> None:
