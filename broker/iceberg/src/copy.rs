@@ -24,6 +24,8 @@ use tokio::time::sleep;
 const CHECK_MS: u64 = 1000;
 /// A round starts before its time once this much is stored, so that the one at its time is short.
 const EARLY_BYTES: u64 = 64 << 20;
+/// After this many refused commits in a row, the cause is no race with another broker.
+const REFUSALS_MAX: u32 = 3;
 
 /// The tables that have a task, each with the partitions that it has yet to take over.
 type Arrivals = Arc<Mutex<HashMap<TopicName, BTreeSet<TopicName>>>>;
@@ -42,6 +44,8 @@ pub(crate) async fn serve(context: Arc<Context>, commits: Arc<Commits>) {
                     commits: commits.clone(),
                     topic: topic.clone(),
                     partitions: BTreeMap::new(),
+                    unconfirmed: None,
+                    refusals: 0,
                 };
                 context.spawn("copy into a table", task.run(arrivals.clone()));
                 BTreeSet::new()
@@ -63,11 +67,21 @@ struct Pending {
     start: CopyStart,
 }
 
+/// The result of a conversion.
+struct Converted {
+    table_id: u64,
+    taken: Vec<Taken>,
+    files: Vec<String>,
+}
+
 struct TableCopy {
     context: Arc<Context>,
     commits: Arc<Commits>,
     topic: TopicName,
     partitions: BTreeMap<u32, Partition>,
+    /// Its commit has failed. It is submitted again, because a new conversion for each attempt would fill the store.
+    unconfirmed: Option<Converted>,
+    refusals: u32,
 }
 
 impl TableCopy {
@@ -155,37 +169,70 @@ impl TableCopy {
         (start.since_ms + 1 + phase_ms).next_multiple_of(start.commit_interval_ms) - phase_ms
     }
 
-    /// Returns false if another broker has committed the same messages first.
+    /// Returns false if it must be repeated, because the table or its policy has changed meanwhile.
     async fn round(&mut self, pending: &[Pending]) -> Result<bool> {
-        let context = self.context.clone();
-        let records = context.records();
-        if records.get(&self.topic).is_none() {
-            let has_messages =
-                self.partitions.values_mut().any(|it| it.reader.recent_bounds().is_some_and(|it| it.end > 0));
-            if !has_messages {
-                self.release_empty().await;
-                return Ok(true);
+        let table_id = self.context.records().get(&self.topic).map(|it| it.id);
+        if table_id.is_none()
+            && !self.partitions.values_mut().any(|it| it.reader.recent_bounds().is_some_and(|it| it.end > 0))
+        {
+            self.release_empty().await;
+            return Ok(true);
+        }
+        let converted = match self.unconfirmed.take().filter(|it| Some(it.table_id) == table_id) {
+            None => self.convert(pending).await?,
+            unconfirmed => unconfirmed,
+        };
+        let Some(converted) = converted else { return Ok(false) };
+        match self.commit(&converted).await {
+            Ok(true) => {
+                self.refusals = 0;
+                Ok(self.release(converted).await)
             }
-            // The table may just have been dropped.
-            if !records.current_policy(&self.topic).await?.is_some_and(|it| it.enabled) {
-                return Ok(false);
+            Ok(false) if self.refusals < REFUSALS_MAX => {
+                self.refusals += 1;
+                Ok(false)
+            }
+            Ok(false) => Err(failed(
+                "the table keeps refusing new files as too old. Check the brokers' clocks, and raise tables.snapshot_age_s",
+            )),
+            Err(error) => {
+                self.unconfirmed = Some(converted);
+                Err(error)
             }
         }
-        let (id, taken, files) = self.convert(pending).await?;
+    }
+
+    /// Returns false if the table has refused the files, such as after another commit of the same messages.
+    async fn commit(&mut self, Converted { table_id, taken, files }: &Converted) -> Result<bool> {
         let is_new = |it: &&Taken| {
             it.range.from.as_ref() != Some(&it.range.to) && (it.progress.next > 0 || it.range.from.is_some())
         };
         let ranges: Vec<_> = taken.iter().filter(is_new).map(|it| it.range.clone()).collect();
         let missed: u64 = ranges.iter().map(|it| it.missed).sum();
-        if !ranges.is_empty() && !self.commits.submit(&self.topic, id, Submission { ranges, files }).await? {
+        if !ranges.is_empty()
+            && !self
+                .commits
+                .submit(&self.topic, *table_id, Submission { ranges, files: files.clone() })
+                .await?
+        {
             return Ok(false);
         }
         if missed > 0 {
             let code = Code::TABLE_MISSED_MESSAGES;
             tracing::warn!(%code, topic = %self.topic, missed, "messages were removed before they could be copied into the table");
         }
+        Ok(true)
+    }
+
+    /// Moves the subscriptions past committed messages. Returns whether all have moved.
+    async fn release(&mut self, Converted { table_id, mut taken, .. }: Converted) -> bool {
+        taken.retain(|it| self.partitions.contains_key(&it.range.partition));
         let releases = taken.iter().map(|it| {
-            self.partitions[&it.range.partition].reader.copied(Some(id), it.progress.keep_from(), it.read_ms)
+            self.partitions[&it.range.partition].reader.copied(
+                Some(table_id),
+                it.progress.keep_from(),
+                it.read_ms,
+            )
         });
         let released = join_all(releases.collect::<Vec<_>>()).await;
         for (Taken { range, progress, .. }, result) in taken.into_iter().zip(&released) {
@@ -193,7 +240,7 @@ impl TableCopy {
                 .entry(range.partition)
                 .and_modify(|it| it.copied = result.is_ok().then_some(progress));
         }
-        Ok(released.iter().all(Result::is_ok))
+        released.iter().all(Result::is_ok)
     }
 
     /// A namespace's policy creates a table only for a topic that has had a message.
@@ -208,12 +255,19 @@ impl TableCopy {
         }
     }
 
-    /// Returns the table's id, what was read, and the files.
-    async fn convert(&mut self, pending: &[Pending]) -> Result<(u64, Vec<Taken>, Vec<String>)> {
+    /// Returns `None` if the table was disabled meanwhile.
+    async fn convert(&mut self, pending: &[Pending]) -> Result<Option<Converted>> {
         let context = &*self.context;
         let _slot = context.conversions.take(self.topic.tenant()).await;
-        let table = context.table_or_new(&self.topic).await?;
-        let id = table.record.id;
+        let table = match context.records().get(&self.topic) {
+            Some(record) => context.table(&self.topic, (*record).clone())?,
+            // The table may have been dropped during the wait.
+            None if !context.records().current_policy(&self.topic).await?.is_some_and(|it| it.enabled) => {
+                return Ok(None);
+            }
+            None => context.table_or_new(&self.topic).await?,
+        };
+        let table_id = table.record.id;
         let mut readers: BTreeMap<_, _> =
             self.partitions.iter_mut().map(|(partition, it)| (*partition, &mut it.reader)).collect();
         let source = |it: &Pending| {
@@ -228,6 +282,6 @@ impl TableCopy {
         let Outcome::Converted(files) = outcome else {
             return Err(failed("the worker has converted nothing"));
         };
-        Ok((id, taken, files))
+        Ok(Some(Converted { table_id, taken, files }))
     }
 }

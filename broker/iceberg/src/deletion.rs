@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::job::Table;
 use geminga_broker_catalog::{Changes, DroppedTable};
+use geminga_proto_tables::files::version;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +56,10 @@ async fn delete(context: &Context, dropped: &DroppedTable, state: &mut Seen, gra
     }
     if is_due {
         let table = Table { topic, record: record.clone(), blobs: context.store_of(record)?.0 };
-        context.jobs.files(&table).sweep(&|_| true).await?;
+        let files = context.jobs.files(&table);
+        // After a rollback of etcd, a table with a metadata file counts as whole.
+        files.sweep(&|name| version(name).is_some()).await?;
+        files.sweep(&|_| true).await?;
         context.jobs.records.forget(record.id).await?;
     }
     Ok(())

@@ -90,9 +90,15 @@ impl Jobs {
         messages: Option<&'a mut dyn Messages>,
     ) -> BoxFuture<'a, Result<Outcome>> {
         Box::pin(async move {
-            let mut running = Running { jobs: self, files: self.files(&table), table, messages };
+            let mut running =
+                Running { jobs: self, files: self.files(&table), table, messages, data_files: Vec::new() };
+            let is_conversion = matches!(task, Task::Convert);
             let outcome = running.serve(task).await;
             running.files.abandon_upload().await;
+            // Nothing can commit these, and each retry would add more.
+            if is_conversion && outcome.is_err() {
+                running.files.discard(&running.data_files).await;
+            }
             outcome
         })
     }
@@ -104,6 +110,8 @@ struct Running<'a> {
     table: Table<'a>,
     files: TableFiles<'a>,
     messages: Option<&'a mut dyn Messages>,
+    /// Those that the job has written.
+    data_files: Vec<String>,
 }
 
 impl Running<'_> {
@@ -136,7 +144,12 @@ impl Running<'_> {
                     return Ok((Answer::Conflict, Bytes::new()));
                 }
             }
-            Request::Write { name, is_last } => self.files.write(&name, body, is_last).await?,
+            Request::Write { name, is_last } => {
+                if is_last && files::is_data(&name) {
+                    self.data_files.push(name.clone());
+                }
+                self.files.write(&name, body, is_last).await?;
+            }
             Request::Delete(names) => self.files.discard(&names).await,
             Request::Sweep { before_ms, keep } => {
                 let keep: HashSet<String> = keep.into_iter().collect();
@@ -204,7 +217,8 @@ impl Running<'_> {
             // This commit may be stored already, by a write with an unknown outcome.
             let is_current = record.metadata == loaded.metadata || record.metadata == metadata;
             record.metadata.clone_from(&metadata);
-            if record.summary.committed_ms <= summary.committed_ms {
+            // An external catalog orders the commits, so their summaries can arrive in another order.
+            if !record.is_external || record.summary.updated_ms <= summary.updated_ms {
                 record.summary = summary.clone();
             }
             is_current && mark_created(record)

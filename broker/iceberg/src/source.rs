@@ -16,6 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 const BATCH_BYTES: usize = 1 << 20;
+/// An entry that unpacks to more than this is sent in several batches.
+const BATCH_BYTES_MAX: usize = 16 << 20;
 /// A conversion ends after this many bytes, or when it has begun this many files for other days.
 const JOB_BYTES_MAX: u64 = 256 << 20;
 const JOB_DAYS_MAX: u64 = 50;
@@ -23,6 +25,9 @@ const JOB_DAYS_MAX: u64 = 50;
 const CONTENDED_TIME: Duration = Duration::from_secs(1);
 const JOB_TIME_MAX: Duration = Duration::from_secs(30);
 const DAY_MS: u64 = 86_400_000;
+
+/// Each entry has the reason if it cannot be read.
+type Entries = VecDeque<(ReadEntry, Option<String>)>;
 
 /// A partition that takes part in a conversion.
 pub(crate) struct Source<'a> {
@@ -123,27 +128,35 @@ impl Reading<'_> {
         };
         while progress.next < limit && !self.is_full() {
             let next = progress.next;
-            let mut read = reader.read(next, limit).await?;
+            let mut read = match reader.read(next, limit).await {
+                // What was read is committed, and the next conversion fails before it writes a file.
+                Err(_) if self.bytes > 0 => break,
+                read => read?,
+            };
             if read.next == next {
                 read.next = reader.bounds().await?.first.min(limit);
-                missed += gap(next, read.next);
+                read.gap_end = Some(read.next);
                 if read.next <= next {
                     return Err(failed(format!(
                         "the read at index {next} of partition {partition} made no progress"
                     )));
                 }
             }
-            if let Some(cut) = read.entries.iter().position(|(entry, _)| !self.admits_day(entry)) {
-                read.next = read.entries[cut].0.indexes().start.max(next);
-                read.entries.truncate(cut);
-                read.chunks.retain(|(_, index, _)| *index < read.next);
-            }
             read_ms = read.entries.last().map_or(read_ms, |(last, _)| last.entry.header.timestamp_ms);
-            progress.advance(&read);
-            let rows = self.send(partition, next, read.entries.into()).await?;
-            if read.is_compacted {
-                missed += gap(next, read.next).saturating_sub(rows);
+            let mut entries = Entries::from(std::mem::take(&mut read.entries));
+            let admitted = entries.iter().position(|(entry, _)| !self.admits_day(entry));
+            let later = entries.split_off(admitted.unwrap_or(entries.len()));
+            let (rows, unsent) = self.send(partition, next, entries).await?;
+            if let Some((first, _)) = unsent.front().or(later.front()) {
+                read.next = first.indexes().start.max(next);
+                read.chunks.retain(|(_, index, _)| *index < read.next);
+                read_ms = first.entry.header.timestamp_ms;
             }
+            progress.advance(&read);
+            missed += match read.gap_end {
+                _ if read.is_compacted => gap(next, read.next).saturating_sub(rows),
+                end => end.map_or(0, |end| gap(next, end)),
+            };
         }
         let is_at_end = progress.next >= reader.bounds().await?.end;
         progress.expire(if is_at_end { begun_ms } else { read_ms });
@@ -158,28 +171,29 @@ impl Reading<'_> {
         self.days <= JOB_DAYS_MAX
     }
 
-    /// Returns the number of messages.
-    async fn send(
-        &mut self,
-        partition: u32,
-        from: u64,
-        mut entries: VecDeque<(ReadEntry, Option<String>)>,
-    ) -> Result<u64> {
+    /// Sends at least one entry, and more until the conversion is large enough. Returns the number of messages, and the rest.
+    async fn send(&mut self, partition: u32, from: u64, mut entries: Entries) -> Result<(u64, Entries)> {
         let mut messages = 0;
-        while !entries.is_empty() {
+        let mut resume_at = None;
+        while !entries.is_empty() && (messages == 0 || resume_at.is_some() || !self.is_full()) {
             let topics = self.context.topics.context.clone();
+            let from = resume_at.unwrap_or(from);
             let encoding = async move {
-                let mut batch =
-                    Batch { partition, from, bytes: Vec::with_capacity(2 * BATCH_BYTES), messages: 0 };
+                let bytes = Vec::with_capacity(2 * BATCH_BYTES);
+                let mut batch = Batch { partition, from, bytes, messages: 0, resume_at: None };
                 while batch.bytes.len() < BATCH_BYTES
-                    && let Some((entry, error)) = entries.pop_front()
+                    && let Some((entry, error)) = entries.front()
                 {
-                    batch.add(&topics.formats, &entry, error);
+                    batch.add(&topics.formats, entry, error.clone());
+                    if batch.resume_at.is_none() {
+                        entries.pop_front();
+                    }
                 }
                 (batch, entries)
             };
             let (batch, rest) = self.context.topics.context.background.run(encoding).await?;
             entries = rest;
+            resume_at = batch.resume_at;
             self.bytes += batch.bytes.len() as u64;
             messages += batch.messages;
             if !batch.bytes.is_empty() {
@@ -189,7 +203,7 @@ impl Reading<'_> {
                     .map_err(|_| failed("the worker has ended early"))?;
             }
         }
-        Ok(messages)
+        Ok((messages, entries))
     }
 }
 
@@ -199,6 +213,8 @@ struct Batch {
     from: u64,
     bytes: Vec<u8>,
     messages: u64,
+    /// The first index of the last entry that has found no room.
+    resume_at: Option<u64>,
 }
 
 impl Batch {
@@ -222,7 +238,9 @@ impl Batch {
         let error = error.or_else(|| {
             let decoded = formats.decode(read, &mut |record| {
                 let offset = common.offset + u64::from(record.nth);
-                if offset >= self.from {
+                if self.bytes.len() >= BATCH_BYTES_MAX {
+                    self.resume_at.get_or_insert(offset);
+                } else if offset >= self.from {
                     let Record { key, value, headers, time_ms, .. } = *record;
                     Message { offset, event_ms: time_ms, key, value, headers, ..common }
                         .write(&mut self.bytes);
@@ -238,6 +256,7 @@ impl Batch {
         });
         if let Some(reason) = error {
             self.bytes.truncate(start);
+            self.resume_at = None;
             let error = match header.messages {
                 1 => format!("the message cannot be read: {reason}"),
                 count => format!("the entry of {count} messages cannot be read: {reason}"),

@@ -1,6 +1,6 @@
 //! Chooses the small files of a day that are worth merging, and merges them.
 
-use crate::data_file::{DataFileWriter, newest_ms};
+use crate::data_file::{DAY_MS, DataFileWriter, newest_ms};
 use crate::table::Table;
 use anyhow::{Result, ensure};
 use arrow_array::cast::AsArray as _;
@@ -13,7 +13,6 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-pub const DAY_MS: u64 = 86_400_000;
 /// The fewest files or manifests that are merged while more arrive.
 pub const FAN_IN: usize = 8;
 pub const TARGET_BYTES: u64 = 256 << 20;

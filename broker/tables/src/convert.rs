@@ -1,7 +1,6 @@
 //! Writes the messages that the broker sends into data files. A file ends with its day, or when the table gets new columns.
 
-use crate::compaction::DAY_MS;
-use crate::data_file::DataFileWriter;
+use crate::data_file::{DAY_MS, DataFileWriter};
 use crate::decode::{self, Decoder, Source};
 use crate::rows::Rows;
 use crate::table::{Attempt, Table};
@@ -11,8 +10,9 @@ use iceberg::spec::{FormatVersion, serialize_data_file_to_json};
 use std::collections::HashMap;
 use std::rc::Rc;
 
-/// The most schemas that are kept in memory.
+/// The most schemas that are kept in memory, and the most bytes of their definitions. A parsed one is many times as large.
 const SCHEMAS_MAX: usize = 128;
+const SCHEMA_BYTES_MAX: usize = 2 << 20;
 
 /// A schema, and the position of a message in it if it is a Protobuf file.
 type DecoderKey = (SchemaName, Vec<usize>);
@@ -23,6 +23,7 @@ struct Conversion<'a> {
     file: Option<DataFileWriter<'a>>,
     finished: Vec<String>,
     sources: HashMap<SchemaName, Rc<Source>>,
+    schema_bytes: usize,
     /// Each is bound to the table's current columns, or has the reason why it cannot be.
     decoders: HashMap<DecoderKey, Rc<Result<Decoder, String>>>,
     /// The highest schema id that the current batch can have.
@@ -39,6 +40,7 @@ pub fn run(table: Table<'_>) -> Result<Vec<String>> {
         file: None,
         finished: Vec::new(),
         sources: HashMap::new(),
+        schema_bytes: 0,
         decoders: HashMap::new(),
         last_id: None,
     };
@@ -129,10 +131,13 @@ impl Conversion<'_> {
             bail!("unexpected answer")
         };
         self.last_id = found.last_id.or(self.last_id);
-        let source = Rc::new(Source::new(found.definition));
-        if self.sources.len() >= SCHEMAS_MAX {
+        if self.sources.len() >= SCHEMAS_MAX || self.schema_bytes >= SCHEMA_BYTES_MAX {
             self.sources.clear();
+            self.decoders.clear();
+            self.schema_bytes = 0;
         }
+        self.schema_bytes += found.definition.size();
+        let source = Rc::new(Source::new(found.definition));
         // An id that does not exist yet may be registered before a later batch.
         if !matches!(name, SchemaName::Id(id) if Some(id) > found.last_id) {
             self.sources.insert(name, source.clone());

@@ -1,8 +1,7 @@
 //! Writes one Parquet file, and describes it for a manifest.
 
 use crate::broker::{Upload, new_name};
-use crate::compaction::DAY_MS;
-use crate::rows::{OFFSET, PUBLISH_TIME};
+use crate::own_columns::{OFFSET, PUBLISH_TIME};
 use crate::table::{NEVER, Table};
 use anyhow::Result;
 use arrow_array::RecordBatch;
@@ -20,8 +19,11 @@ use parquet::file::statistics::Statistics;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+pub const DAY_MS: u64 = 86_400_000;
 /// A row group ends when it takes this much memory.
 const ROW_GROUP_BYTES: usize = 32 << 20;
+/// It also ends with this many bytes before encoding, because a merge may decode most of it at once.
+const DECODED_BYTES_MAX: usize = 128 << 20;
 /// Only the first columns have statistics in the manifest, as in Iceberg's Java library.
 const STATISTICS_MAX: usize = 100;
 const BOUND_BYTES: usize = 32;
@@ -50,6 +52,8 @@ pub struct DataFileWriter<'a> {
     arrow_schema: arrow_schema::SchemaRef,
     spec_id: i32,
     day: i32,
+    /// The size of the open row group before encoding.
+    decoded_bytes: usize,
 }
 
 impl<'a> DataFileWriter<'a> {
@@ -65,7 +69,14 @@ impl<'a> DataFileWriter<'a> {
             .build();
         let upload = table.broker.upload(new_name(Kind::Data));
         let writer = ArrowWriter::try_new(upload, arrow_schema.clone(), Some(properties))?;
-        Ok(Self { writer, schema, arrow_schema, spec_id: table.metadata.default_partition_spec_id(), day })
+        Ok(Self {
+            writer,
+            schema,
+            arrow_schema,
+            spec_id: table.metadata.default_partition_spec_id(),
+            day,
+            decoded_bytes: 0,
+        })
     }
 
     pub fn schema(&self) -> arrow_schema::SchemaRef {
@@ -78,10 +89,13 @@ impl<'a> DataFileWriter<'a> {
 
     pub fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.writer.write(batch)?;
-        if self.writer.in_progress_size() >= ROW_GROUP_BYTES
+        self.decoded_bytes += batch.get_array_memory_size();
+        if self.decoded_bytes >= DECODED_BYTES_MAX
+            || self.writer.in_progress_size() >= ROW_GROUP_BYTES
             || self.writer.memory_size() >= 3 * ROW_GROUP_BYTES
         {
             self.writer.flush()?;
+            self.decoded_bytes = 0;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! A column's comment records its field if the name does not: `Field 3 of shop.Order`, or `Field "total"`.
 
-use crate::rows;
+use crate::own_columns;
 use crate::shape::{COLUMNS_MAX, Field, Kind, Shape, check_name, too_many_columns};
 use iceberg::spec::{
     ListType, MapType, NestedField, NestedFieldRef, PrimitiveType, Schema, StructType, Type,
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Sets the column of each field. Returns the schema that the table needs for that, unless it is the current one.
 pub fn bind<E>(fields: &mut [Field<E>], schema: &Schema, last_id: i32) -> Result<Option<Schema>, String> {
     let current = schema.as_struct().fields();
-    let columns = Binder { last_id }.bind_fields(fields, current, rows::is_reserved)?;
+    let columns = Binder { last_id }.bind_fields(fields, current, own_columns::is_reserved)?;
     if columns == current {
         return Ok(None);
     }

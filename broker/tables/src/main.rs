@@ -9,7 +9,7 @@
 //! | `data_file` | Parquet files and their statistics |
 //! | `rows`, `column` | rows that are collected in memory |
 //! | `decode` | Avro, Protobuf and JSON values |
-//! | `shape`, `evolution` | the fields of a schema; the columns that they get |
+//! | `shape`, `evolution`, `own_columns` | the fields of a schema; the columns that they get; those of every table |
 
 mod append;
 mod broker;
@@ -20,6 +20,7 @@ mod data_file;
 mod decode;
 mod evolution;
 mod maintenance;
+mod own_columns;
 mod rows;
 mod shape;
 mod snapshot;
@@ -28,12 +29,17 @@ mod table;
 use anyhow::{Result, ensure};
 use broker::Broker;
 use geminga_proto_tables::{Job, Outcome, Task, VERSION};
+use rustix::process::{Resource, Rlimit, setrlimit};
 use std::process::ExitCode;
 use table::Table;
+
+/// Far above what a job needs. It includes memory that is reserved and never used.
+const MEMORY_BYTES_MAX: u64 = 2 << 30;
 
 fn main() -> Result<ExitCode> {
     match std::env::args().nth(1).as_deref() {
         Some("--job") => {
+            limit_memory();
             let (broker, job) = Broker::connect()?;
             broker.finish(run(&broker, &job).map_err(|error| format!("{error:#}")))?;
         }
@@ -46,6 +52,16 @@ fn main() -> Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// This process shares the memory of its broker, so it must be the one that fails. A sandbox may refuse both calls.
+#[expect(clippy::disallowed_methods, reason = "it is a setting of the kernel, and no stored file")]
+fn limit_memory() {
+    _ = setrlimit(
+        Resource::Data,
+        Rlimit { current: Some(MEMORY_BYTES_MAX), maximum: Some(MEMORY_BYTES_MAX) },
+    );
+    _ = std::fs::write("/proc/self/oom_score_adj", "1000");
 }
 
 fn run(broker: &Broker, job: &Job) -> Result<Outcome> {

@@ -1,8 +1,8 @@
 //! Applies the retention, compacts files, merges manifests, and deletes the files that no snapshot refers to.
 
 use crate::broker::now_ms;
-use crate::compaction::{self, DAY_MS, SmallFile, day_closes_ms};
-use crate::data_file::{day_of, newest_ms};
+use crate::compaction::{self, SmallFile, day_closes_ms};
+use crate::data_file::{DAY_MS, day_of, newest_ms};
 use crate::snapshot::{self, Deadlines, FULL_MANIFEST, NewSnapshot, file_count};
 use crate::table::{self, Attempt, FENCE, NEVER, OLDEST, SWEPT, Table, property};
 use anyhow::Result;
@@ -20,14 +20,15 @@ pub fn run(table: &mut Table<'_>, retention_ms: Option<u64>) -> Result<()> {
         table.retry(|table| drop_expired(table, cutoff_ms))?;
         table.reload()?;
     }
-    let is_compacting = table::compaction_due_ms(&table.metadata) <= now_ms();
-    if is_compacting {
-        compact(table, cutoff_ms)?;
+    // It comes first, so that a compaction that keeps failing does not prevent it.
+    let is_sweeping = table::sweep_due_ms(&table.metadata, table.job.snapshot_age_ms) <= now_ms();
+    if is_sweeping {
+        sweep(table)?;
         table.reload()?;
     }
-    if table::sweep_due_ms(&table.metadata, table.job.snapshot_age_ms) <= now_ms() {
-        sweep(table)
-    } else if is_expiring || is_compacting {
+    if table::compaction_due_ms(&table.metadata) <= now_ms() {
+        compact(table, cutoff_ms)
+    } else if is_expiring || is_sweeping {
         Ok(())
     } else {
         // The broker's summary is out of date, and a commit replaces it.

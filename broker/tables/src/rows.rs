@@ -1,66 +1,18 @@
-//! The columns that every table has, and the rows that wait to be written.
+//! The rows that wait to be written.
 
 use crate::column::{Budget, CELL_BYTES, Column};
 use crate::decode::{Decoder, Target};
+use crate::own_columns::COLUMNS;
 use anyhow::{Context as _, Result};
 use arrow_array::RecordBatch;
 use geminga_proto_tables::Message;
-use iceberg::spec::{ListType, NestedField, PrimitiveType, Schema, StructType, Type};
+use iceberg::spec::Schema;
 
-pub const OFFSET: &str = "_offset";
-pub const PUBLISH_TIME: &str = "_publish_time";
-const HEADERS: &str = "_headers";
-/// The name, type and description of each. Iceberg reserves the name `_partition`.
-const COLUMNS: [(&str, PrimitiveType, &str); 9] = [
-    ("_topic_partition", PrimitiveType::Int, "The partition; 0 if the topic has none"),
-    (OFFSET, PrimitiveType::Long, "The index of the message in its partition"),
-    (PUBLISH_TIME, PrimitiveType::Timestamptz, "When the broker stored the message"),
-    ("_event_time", PrimitiveType::Timestamptz, "The time that the producer gave the message"),
-    ("_key", PrimitiveType::Binary, "The key"),
-    (HEADERS, PrimitiveType::Binary, "The headers or properties"),
-    ("_tombstone", PrimitiveType::Boolean, "Whether the message has no value"),
-    ("_raw", PrimitiveType::Binary, "The value, if the other columns do not hold all of it"),
-    ("_error", PrimitiveType::String, "Why the value could not be decoded"),
-];
-/// Iceberg's own metadata columns.
-const RESERVED: [&str; 8] = [
-    "_file",
-    "_pos",
-    "_deleted",
-    "_spec_id",
-    "_partition",
-    "_row_id",
-    "_last_updated_sequence_number",
-    "_publish_day",
-];
 /// Rows are written when they take about this much memory.
 const BATCH_BYTES: usize = 2 << 20;
 /// The last millisecond of the year 9999.
 const TIME_MAX_MS: u64 = 253_402_300_799_999;
 const ERROR_BYTES_MAX: usize = 512;
-
-/// Whether a field of a value must not get a top-level column of this name.
-pub fn is_reserved(name: &str) -> bool {
-    COLUMNS.iter().map(|(own, ..)| own).chain(&RESERVED).any(|own| own.eq_ignore_ascii_case(name))
-}
-
-/// The schema of a new table.
-pub fn first_schema() -> Result<Schema> {
-    let nested_id = COLUMNS.len() as i32 + 1;
-    let column = |(id, (name, kind, doc)): (i32, (&str, PrimitiveType, &str))| {
-        let mut kind = Type::Primitive(kind);
-        if name == HEADERS {
-            let header = StructType::new(vec![
-                NestedField::optional(nested_id + 1, "key", PrimitiveType::String.into()).into(),
-                NestedField::optional(nested_id + 2, "value", kind).into(),
-            ]);
-            kind =
-                Type::List(ListType::new(NestedField::list_element(nested_id, header.into(), false).into()));
-        }
-        NestedField::optional(id, name, kind).with_doc(doc).into()
-    };
-    Ok(Schema::builder().with_fields((1..).zip(COLUMNS).map(column)).build()?)
-}
 
 pub struct Rows {
     columns: Vec<Column>,

@@ -6,6 +6,7 @@ use iceberg::spec::PrimitiveType;
 pub const COLUMNS_MAX: usize = 1000;
 /// Deeper values become JSON text.
 pub const DEPTH_MAX: usize = 16;
+const COPIED_BYTES_MAX: usize = 512 << 10;
 const NAME_BYTES_MAX: usize = 255;
 /// The most digits of Iceberg's decimals.
 pub const PRECISION_MAX: u32 = 38;
@@ -56,13 +57,29 @@ impl<E> Field<E> {
 
 /// Limits the size of a shape while it is built. Named types can make a huge one from a small schema.
 #[derive(Default)]
-pub struct Counter(usize);
+pub struct Counter {
+    types: usize,
+    bytes: usize,
+}
 
 impl Counter {
     pub fn add(&mut self) -> Result<(), String> {
-        self.0 += 1;
+        self.types += 1;
         // A nullable type or a reference counts here without being a column.
-        if self.0 > 4 * COLUMNS_MAX { Err(too_many_columns()) } else { Ok(()) }
+        if self.types > 4 * COLUMNS_MAX { Err(too_many_columns()) } else { Ok(()) }
+    }
+
+    /// Counts memory that is copied from the schema.
+    pub fn add_bytes(&mut self, bytes: usize) -> Result<(), String> {
+        self.bytes += bytes;
+        (self.bytes <= COPIED_BYTES_MAX)
+            .then_some(())
+            .ok_or_else(|| "its names and types are too large".to_owned())
+    }
+
+    /// Counts a copy of a name.
+    pub fn add_name(&mut self, name: &str) -> Result<(), String> {
+        self.add_bytes(size_of::<String>() + name.len())
     }
 }
 

@@ -3,7 +3,7 @@
 //! The crate's `Transaction` is not used, because after a conflict it repeats an append without checking the progress again.
 
 use crate::broker::{Broker, new_name, now_ms};
-use crate::rows::{self, PUBLISH_TIME};
+use crate::own_columns::{self, PUBLISH_TIME};
 use anyhow::{Context as _, Result, bail, ensure};
 use geminga_proto_tables::files::{self, Kind};
 use geminga_proto_tables::{Answer, Job, Request, Summary};
@@ -210,7 +210,7 @@ impl<'a> Table<'a> {
 
 /// Another worker may be faster, which is as good.
 fn create(broker: &Broker, job: &Job) -> Result<()> {
-    let schema = rows::first_schema()?;
+    let schema = own_columns::first_schema()?;
     let spec = PartitionSpec::builder(schema.clone())
         .add_partition_field(PUBLISH_TIME, "_publish_day", Transform::Day)?
         .build()?;
@@ -284,6 +284,7 @@ fn summary(metadata: &TableMetadata, age_ms: u64) -> Summary {
         bytes: total("total-files-size"),
         missed: number(metadata.properties(), MISSED).unwrap_or(0),
         committed_ms: metadata.current_snapshot().map(|it| it.timestamp_ms() as u64),
+        updated_ms: metadata.last_updated_ms() as u64,
         oldest_ms: of_snapshot(metadata, OLDEST).filter(|ms| *ms != NEVER),
         due_ms: Some(due_ms).filter(|ms| *ms != NEVER),
     }

@@ -32,6 +32,12 @@ pub fn name(kind: Kind, now_ms: u64, random: u64) -> String {
     }
 }
 
+/// Whether a file has rows.
+#[must_use]
+pub fn is_data(file: &str) -> bool {
+    file.starts_with("data/")
+}
+
 /// The version of a metadata file.
 #[must_use]
 pub fn version(file: &str) -> Option<u64> {

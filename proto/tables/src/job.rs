@@ -78,6 +78,8 @@ pub struct Summary {
     pub missed: u64,
     /// The time of the current snapshot.
     pub committed_ms: Option<u64>,
+    /// The time of this commit.
+    pub updated_ms: u64,
     /// No data file has its newest row before this time.
     pub oldest_ms: Option<u64>,
     /// When the table needs maintenance, apart from its retention.

@@ -46,6 +46,22 @@ pub enum Definition {
     AfterKey(Box<Definition>),
 }
 
+impl Definition {
+    /// The bytes of its texts or descriptors.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Bytes | Self::Unusable(_) | Self::Primitive(_) => 0,
+            Self::Avro(text) | Self::JsonAsAvro(text) => text.len(),
+            Self::JsonSchema { text, references } => {
+                text.len() + references.iter().map(|(_, it)| it.len()).sum::<usize>()
+            }
+            Self::Protobuf { descriptors, .. } => descriptors.len(),
+            Self::AfterKey(value) => value.size(),
+        }
+    }
+}
+
 /// The result of looking up a schema.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FoundSchema {

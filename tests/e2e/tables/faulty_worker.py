@@ -54,6 +54,8 @@ def main(directory: Path, *command: str) -> None:
         is_commit = request.startswith(b'{"Commit"', 8)
         if is_commit:
             kill_if_planned(directory, "before")
+            if (directory / "no-commits").exists() and b'"rows":0' not in request:
+                sys.exit("this worker cannot commit")
         broker.sendall(request)
         answer = receive(broker)
         if is_commit:

@@ -90,6 +90,13 @@ def test_chunked_batched_and_delayed_messages(server: Server, table: Table, seed
     assert [row["value"] for row in table.copied(7)] == [large, *payloads(5), b"later"]
 
 
+def test_an_entry_that_unpacks_to_several_batches(kafka: Kafka, table: Table) -> None:
+    records = [Record(None, bytes([number]) * 900_000, (), NOW_MS) for number in range(50)]
+    kafka.write(table.topic, records, compression_type="zstd", batch_size=60 << 20, message_max_bytes=60 << 20, linger_ms=1000)
+    table.enable()
+    assert [row["value"] for row in table.copied(50)] == [record.value for record in records]
+
+
 def test_a_compacted_topic_starts_with_its_latest_values(server: Server, namespace: str, kafka: Kafka) -> None:
     table = Table.of(server, f"{namespace}/{kafka.topic(cleanup_policy='compact')}")
     kafka.write(table.topic, [Record(b"%d" % (n % 2), b"%d" % n, (), NOW_MS) for n in range(40)], batch_num_messages=1)

@@ -107,6 +107,18 @@ def test_a_failing_worker_only_grows_the_backlog(server: Server, kafka: Kafka, t
     assert "table_current" in causes(table)
 
 
+def test_a_failing_commit_does_not_fill_the_store(server: Server, kafka: Kafka, table: Table) -> None:
+    table.enable()
+    (flag := server.root / "no-commits").touch()
+    try:
+        kafka.write(table.topic, numbered(3))
+        wait_until(lambda: len(table.files("metadata/*.avro")) >= 6, "three commits have failed")
+    finally:
+        flag.unlink()
+    table.copied(3)
+    assert len(table.files("data/*")) == table.status()["files"]
+
+
 def test_messages_that_are_removed_first_are_counted(server: Server, kafka: Kafka, table: Table, broken: Path) -> None:
     kafka.write(table.topic, numbered(2))
     table.enable()

@@ -6,7 +6,7 @@
 use super::applied_policies::{APPLIED, GLOBAL, inherited, object, refuse_global};
 use super::ledger_placement::check_persistence;
 use super::offload_policies::{check_object_store, sync_offload_fields};
-use super::policy_checks::{Check, check};
+use super::policy_checks::{Check, check, check_table_topic, check_tables_ready};
 use super::policy_table::{NAMESPACE, Row, TOPIC};
 use super::{namespace_path, topic_path};
 use crate::enforced_policies;
@@ -197,7 +197,7 @@ async fn check_value(
     refuse_unenforced(enforced, row, value)?;
     check(rest, row.check, value)?;
     if matches!(row.check, Check::Table) {
-        super::tables::check_ready(rest, value["enabled"] != false).await?;
+        check_tables_ready(rest, value["enabled"] != false).await?;
     }
     Ok(())
 }
@@ -314,7 +314,7 @@ async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTop
         return set_topic_field(rest, req, topic, row, None).await;
     }
     if matches!(row.check, Check::Table) {
-        super::tables::check_topic(topic)?;
+        check_table_topic(topic)?;
     }
     check_value(rest, topic.tenant().as_str(), enforced_policies::TOPIC, row, &value).await?;
     // A topic's record holds only the flag of this policy.

@@ -1,11 +1,14 @@
 //! Validation of policy values. Most error texts are Pulsar's.
 
 use crate::request::typed;
-use crate::response::RestError;
-use crate::state::Rest;
+use crate::response::{RestError, RestResult};
+use crate::state::{Rest, require_level};
 use geminga_api::tables::TablePolicy;
 use geminga_bookie_client::ledgers::StorageClass;
+use geminga_broker_catalog::reserved::is_system_topic;
 use geminga_broker_catalog::{TopicType, lenient_json};
+use geminga_common::metadata::cluster_level::Level;
+use geminga_common::names::TopicName;
 use serde_json::Value;
 
 /// The validation rule for a new value of a policy.
@@ -172,4 +175,20 @@ fn check_offload(rest: &Rest, value: &Value) -> Result<(), RestError> {
     ];
     let given = |name: &str| value.get(name).filter(|value| !value.is_null());
     rules.iter().try_for_each(|(name, rule)| given(name).map_or(Ok(()), |value| check(rest, *rule, value)))
+}
+
+/// Fails unless the policy `table` can be stored, and with `is_enabled` be carried out.
+pub(super) async fn check_tables_ready(rest: &Rest, is_enabled: bool) -> RestResult<()> {
+    require_level(rest, Level::ICEBERG_TABLES, "tables").await?;
+    if is_enabled {
+        rest.backend.1.tables().check_ready().await?;
+    }
+    Ok(())
+}
+
+pub(super) fn check_table_topic(topic: &TopicName) -> RestResult<()> {
+    if topic.is_persistent() && !is_system_topic(topic) {
+        return Ok(());
+    }
+    Err(RestError::invalid("neither a non-persistent topic nor one of the broker's own can have a table"))
 }

@@ -1,5 +1,6 @@
 //! Creates, shows and drops the Iceberg table of a topic. Its policy is a row of `policy_table`.
 
+use super::policy_checks::{check_table_topic, check_tables_ready};
 use super::topic_path;
 use super::topics::{each_target, or_unused};
 use crate::api::StatsOptions;
@@ -7,17 +8,14 @@ use crate::extract::PolicyTopic;
 use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, PUT, Route};
-use crate::state::{Rest, require_level};
+use crate::state::Rest;
 use crate::stats::TopicStats;
 use axum::http::StatusCode;
 use geminga_api::tables::{TableLag, TableStatus};
 use geminga_broker_auth::{Permission, PolicyOperation, TopicOperation};
 use geminga_broker_catalog::TableRecords;
-use geminga_broker_catalog::reserved::is_system_topic;
 use geminga_broker_iceberg::TableError;
 use geminga_common::error::Code;
-use geminga_common::metadata::cluster_level::Level;
-use geminga_common::names::TopicName;
 
 pub(crate) fn routes() -> Vec<Route> {
     let data = topic_path("/icebergTable");
@@ -40,25 +38,9 @@ impl From<TableError> for RestError {
     }
 }
 
-/// Fails unless the policy can be stored, and with `is_enabled` be carried out.
-pub(super) async fn check_ready(rest: &Rest, is_enabled: bool) -> RestResult<()> {
-    require_level(rest, Level::ICEBERG_TABLES, "tables").await?;
-    if is_enabled {
-        rest.backend.1.tables().check_ready().await?;
-    }
-    Ok(())
-}
-
-pub(super) fn check_topic(topic: &TopicName) -> RestResult<()> {
-    if topic.is_persistent() && !is_system_topic(topic) {
-        return Ok(());
-    }
-    Err(RestError::invalid("neither a non-persistent topic nor one of the broker's own can have a table"))
-}
-
 async fn create(rest: &Rest, _: &Request, PolicyTopic(topic): &PolicyTopic) -> RestResult {
-    check_topic(topic)?;
-    check_ready(rest, true).await?;
+    check_table_topic(topic)?;
+    check_tables_ready(rest, true).await?;
     rest.backend.1.tables().create(topic).await?;
     Ok(NoContent)
 }

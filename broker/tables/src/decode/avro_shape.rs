@@ -4,9 +4,13 @@ use crate::shape::{Counter, DEPTH_MAX, Field, Kind, PRECISION_MAX, Shape};
 use geminga_proto_avro::{AvroTypes, branch_name, items};
 use iceberg::spec::PrimitiveType;
 use serde_json::Value;
+use std::collections::HashMap;
+use std::rc::Rc;
 
 /// A decimal with more digits keeps its bytes.
 const TEXT_PRECISION_MAX: u64 = 1000;
+/// About how much more memory parsed JSON takes than its text.
+const PARSED_FACTOR: usize = 16;
 
 pub struct Encoding {
     /// Set for a union that has one branch besides `null`.
@@ -35,7 +39,7 @@ pub enum Wire {
         precision: u32,
         scale: u32,
     },
-    Enum(Vec<String>),
+    Enum(Rc<[String]>),
     /// A record, array or map.
     Nested,
     /// A struct with a field for each branch but `null`, which has this number.
@@ -47,7 +51,8 @@ pub enum Wire {
 pub fn parse(text: &str) -> Result<(AvroTypes, Shape<Encoding>), String> {
     let types = AvroTypes::new(vec![serde_json::from_str(text).map_err(|error| error.to_string())?]);
     let shape =
-        Builder { types: &types, records: Vec::new(), counter: Counter::default() }.shape(&types.root, 0)?;
+        Builder { types: &types, records: Vec::new(), enums: HashMap::new(), counter: Counter::default() }
+            .shape(&types.root, 0)?;
     Ok((types, shape))
 }
 
@@ -55,6 +60,8 @@ struct Builder<'a> {
     types: &'a AvroTypes,
     /// The names of the records around the current type.
     records: Vec<&'a Value>,
+    /// The symbols of each enum, by its name. Its uses share them.
+    enums: HashMap<&'a Value, Rc<[String]>>,
     counter: Counter,
 }
 
@@ -85,7 +92,6 @@ fn simple(name: &str, definition: &Value) -> Result<(Wire, PrimitiveType), Strin
         ("float", _) => (Wire::Float, P::Float),
         ("double", _) => (Wire::Double, P::Double),
         ("string", _) => (Wire::String, P::String),
-        ("enum", _) => (Wire::Enum(strings(&definition["symbols"])), P::String),
         ("bytes" | "fixed", "decimal")
             if (1..=TEXT_PRECISION_MAX).contains(&precision) && scale <= precision =>
         {
@@ -102,11 +108,12 @@ fn simple(name: &str, definition: &Value) -> Result<(Wire, PrimitiveType), Strin
 impl<'a> Builder<'a> {
     fn shape(&mut self, kind: &'a Value, depth: usize) -> Result<Shape<Encoding>, String> {
         self.counter.add()?;
-        let as_json = || plain(Wire::Json(kind.clone()), Kind::Primitive(PrimitiveType::String));
         let (name, definition) = self.types.describe(kind);
         Ok(match name {
-            "record" | "array" | "map" | "union" if depth >= DEPTH_MAX => as_json(),
-            "record" if self.records.contains(&kind) || items(&definition["fields"]).is_empty() => as_json(),
+            "record" | "array" | "map" | "union" if depth >= DEPTH_MAX => self.as_json(kind)?,
+            "record" if self.records.contains(&kind) || items(&definition["fields"]).is_empty() => {
+                self.as_json(kind)?
+            }
             "record" => {
                 self.records.push(kind);
                 let fields = items(&definition["fields"]).iter().map(|field| self.field(field, depth + 1));
@@ -122,16 +129,25 @@ impl<'a> Builder<'a> {
                 plain(Wire::Nested, Kind::Map(Box::new([key, self.shape(&definition["values"], depth + 1)?])))
             }
             "union" => self.union(items(definition), depth)?,
+            "enum" => {
+                let symbols =
+                    self.enums.entry(kind).or_insert_with(|| strings(&definition["symbols"]).into());
+                plain(Wire::Enum(symbols.clone()), Kind::Primitive(PrimitiveType::String))
+            }
             _ => simple(name, definition).map(|(wire, kind)| plain(wire, Kind::Primitive(kind)))?,
         })
     }
 
+    fn as_json(&mut self, kind: &Value) -> Result<Shape<Encoding>, String> {
+        self.counter.add_bytes(PARSED_FACTOR * kind.to_string().len())?;
+        Ok(plain(Wire::Json(kind.clone()), Kind::Primitive(PrimitiveType::String)))
+    }
+
     fn field(&mut self, field: &'a Value, depth: usize) -> Result<Field<Encoding>, String> {
-        let shape = self.shape(&field["type"], depth)?;
-        Ok(Field {
-            aliases: strings(&field["aliases"]),
-            ..Field::new(field["name"].as_str().unwrap_or_default(), shape)
-        })
+        let name = field["name"].as_str().unwrap_or_default();
+        let aliases = strings(&field["aliases"]);
+        aliases.iter().map(String::as_str).chain([name]).try_for_each(|it| self.counter.add_name(it))?;
+        Ok(Field { aliases, ..Field::new(name, self.shape(&field["type"], depth)?) })
     }
 
     fn union(&mut self, branches: &'a [Value], depth: usize) -> Result<Shape<Encoding>, String> {
@@ -149,6 +165,7 @@ impl<'a> Builder<'a> {
         let mut fields = Vec::new();
         for (_, branch) in &others {
             let shape = self.shape(branch, depth + 1)?;
+            self.counter.add_name(branch_name(branch))?;
             let is_ambiguous =
                 others.iter().filter(|(_, other)| short(other) == short(branch)).nth(1).is_some();
             fields.push(Field::new(if is_ambiguous { branch_name(branch) } else { short(branch) }, shape));

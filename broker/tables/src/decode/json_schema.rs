@@ -92,6 +92,7 @@ impl<'a> Builder<'a> {
     ) -> Result<Shape<Encoding>, String> {
         let mut fields = Vec::new();
         for (name, property) in schema["properties"].as_object().into_iter().flatten() {
+            self.counter.add_name(name)?;
             fields.push(Field::new(name, self.shape(document, property, depth)?));
         }
         let others = &schema["additionalProperties"];

@@ -58,6 +58,8 @@ impl Builder {
                 shape.encoding.alternatives =
                     oneof.fields().map(|it| it.number()).filter(|it| *it != field.number()).collect();
             }
+            self.counter.add_name(field.name())?;
+            self.counter.add_bytes(size_of_val(&shape.encoding.alternatives[..]))?;
             let number = Some((field.number(), message.full_name().to_owned()));
             fields.push(Field { number, ..Field::new(field.name(), shape) });
         }

@@ -1,7 +1,8 @@
 //! Decodes values into rows. `tests/e2e/tables/test_types.py` has the mapping as engines read it.
 
 use super::Source;
-use crate::rows::{Rows, first_schema};
+use crate::own_columns::first_schema;
+use crate::rows::Rows;
 use arrow_array::RecordBatch;
 use arrow_cast::display::array_value_to_string;
 use geminga_proto_tables::{Definition, Message};
@@ -15,6 +16,7 @@ use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use prost_reflect::prost_types::{
     DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet,
 };
+use serde_json::json;
 use std::collections::HashMap;
 
 const ORDER: &str = r#"{"type":"record","name":"Order","fields":[
@@ -145,6 +147,23 @@ fn deep_recursion_is_an_error() {
         message = outer;
     }
     assert_eq!(decoded(protobuf(), message), "the field f3 does not match its schema");
+}
+
+#[test]
+fn a_type_that_is_used_often_is_not_copied_without_limit() {
+    let with_uses = |first: serde_json::Value| {
+        let field = |nth| json!({ "name": format!("f{nth}"), "type": if nth == 0 { first.clone() } else { "T".into() } });
+        Definition::Avro(
+            json!({ "type": "record", "name": "R", "fields": Vec::from_iter((0..900).map(field)) })
+                .to_string(),
+        )
+    };
+    let names: Vec<_> = (0..100_000).map(|nth| format!("s{nth}")).collect();
+    let symbols = with_uses(json!({ "type": "enum", "name": "T", "symbols": names }));
+    assert_eq!(decoded(symbols, [2; 900]), ["s1"; 900].join(" | "));
+    let field = json!({ "name": "f", "type": "int", "aliases": names });
+    let aliases = with_uses(json!({ "type": "record", "name": "T", "fields": [field] }));
+    assert_eq!(Source::new(aliases).decoder(&[]).err().unwrap(), "its names and types are too large");
 }
 
 proptest! {

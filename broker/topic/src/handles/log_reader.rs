@@ -145,7 +145,7 @@ impl LogReader {
             None => Box::pin(locate(&self.topic, query.from)).await?,
         };
         self.bookmarks[0] = (query.from, at);
-        let Chunk { mut entries, origin, mut next, paused_until, may_be_expired } =
+        let Chunk { mut entries, origin, mut next, paused_until, may_be_expired, .. } =
             Read { query, at, limit, is_metered: kind.is_some() }.run(&self.topic).await?;
         if may_be_expired && query.from < Box::pin(self.first_index()).await? {
             return Ok(LogEntries { entries: Vec::new(), next: query.from });

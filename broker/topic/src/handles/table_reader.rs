@@ -49,6 +49,8 @@ pub struct TableEntries {
     pub chunks: Vec<(ChunkRef, u64, u64)>,
     /// Whether only the compacted view still has these indexes.
     pub is_compacted: bool,
+    /// If the read has first passed messages that no longer exist, the index after them.
+    pub gap_end: Option<u64>,
     /// The index at which to continue.
     pub next: u64,
 }
@@ -132,6 +134,8 @@ impl TableReader {
         let query = LogQuery { from, bytes_max: READ_BYTES, committed_only: true, prefers_compacted: false };
         let mut read = Read { query, at, limit, is_metered: false }.run(&topic).await?;
         let is_compacted = read.origin == Origin::CompactedView;
+        let gap_end =
+            read.follows_gap.then(|| read.entries.first().map_or(read.next.0, |it| it.indexes().start));
         let assembler = self.handle.assembler(self.context.clone());
         let joined = assembler.join_chunks(read.entries.clone(), &mut read.origin).await?;
         let stored = |at: Position| {
@@ -152,6 +156,7 @@ impl TableReader {
             entries,
             chunks: joined.chunks.into_iter().filter_map(describe).collect(),
             is_compacted,
+            gap_end,
             next: next.0,
         })
     }

@@ -40,6 +40,8 @@ pub(crate) struct Chunk {
     pub(crate) paused_until: Option<Mono>,
     /// Retention may have to hide the first entry.
     pub(crate) may_be_expired: bool,
+    /// Entries before the first were lost or compacted away.
+    pub(crate) follows_gap: bool,
 }
 
 enum Step {
@@ -47,6 +49,8 @@ enum Step {
     /// Read this view, below this position.
     View(Box<ViewReader>, Position),
     Repeat(Position),
+    /// Continue here, after lost entries.
+    Skip(Position),
 }
 
 /// Finds the entry that holds a message index, or else the next entry.
@@ -84,15 +88,23 @@ pub(super) fn view_end(topic: &TopicState, is_preferred: bool) -> Option<Positio
 
 impl Read {
     pub(crate) async fn run(mut self, state: &Resume<()>) -> Result<Chunk, TopicError> {
+        let mut follows_gap = false;
         loop {
             let (reply, step) = Reply::channel();
             let resume = state.clone();
             state.run(move |(), topic| self.start(topic, resume, reply));
             self.at = match step.await? {
-                Step::Done(chunk) => return Ok(chunk),
+                Step::Done(chunk) => return Ok(Chunk { follows_gap, ..chunk }),
                 Step::Repeat(at) => at,
+                Step::Skip(at) => {
+                    follows_gap = true;
+                    at
+                }
                 Step::View(view, until) => match self.read_view(&view, until).await? {
-                    entries if entries.is_empty() => until,
+                    entries if entries.is_empty() => {
+                        follows_gap = true;
+                        until
+                    }
                     entries => {
                         let (reply, chunk) = Reply::channel();
                         state.run(move |(), topic| {
@@ -122,8 +134,14 @@ impl Read {
             // The reader learns of the trim from the bounds.
             let entries = Vec::new();
             let next = (self.query.from, self.at);
-            let chunk =
-                Chunk { entries, origin: Origin::Log, next, paused_until: None, may_be_expired: false };
+            let chunk = Chunk {
+                entries,
+                origin: Origin::Log,
+                next,
+                paused_until: None,
+                may_be_expired: false,
+                follows_gap: false,
+            };
             return reply.send(Ok(Step::Done(chunk)));
         }
         let is_preferred = self.query.prefers_compacted || (self.is_metered && has_timed_view(topic));
@@ -152,7 +170,7 @@ impl Read {
                 Ok(Step::Done(self.finish(topic, entries, Origin::Log)))
             }
             Ok(_) | Err(ReadError::Trimmed(_)) => Ok(Step::Repeat(self.at)),
-            Err(ReadError::Lost(first, last)) => Ok(Step::Repeat(Position::new(first.ledger, last.next()))),
+            Err(ReadError::Lost(first, last)) => Ok(Step::Skip(Position::new(first.ledger, last.next()))),
             Err(error) => Err(TopicError::read(&error)),
         }
     }
@@ -183,6 +201,6 @@ impl Read {
         let first = entries.first().filter(|_| self.is_metered);
         let may_be_expired =
             first.is_some_and(|first| Rule::of(topic).is_some_and(|it| it.may_hide(topic, first)));
-        Chunk { entries, origin, next, paused_until, may_be_expired }
+        Chunk { entries, origin, next, paused_until, may_be_expired, follows_gap: false }
     }
 }
