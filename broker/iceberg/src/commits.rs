@@ -93,7 +93,7 @@ impl Commits {
             tokio::time::sleep(GATHER_TIME).await;
         }
         loop {
-            let _slot = self.context.commits.take(topic.tenant()).await;
+            let _slot = self.context.slot(&self.context.commits, &topic).await;
             let queue = self.queues.lock().get_mut(&id).map(std::mem::take).unwrap_or_default();
             let (submissions, senders): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
             let accepted = self.append(&topic, id, submissions).await;

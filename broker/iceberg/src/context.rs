@@ -2,7 +2,7 @@
 
 use crate::error::{Result, TableError, dropped, failed};
 use crate::job::{Jobs, Table};
-use crate::slots::Slots;
+use crate::slots::{Slot, Slots};
 use geminga_broker_catalog::{TableRecord, TableRecords};
 use geminga_broker_topic::loading::Topics;
 use geminga_common::names::TopicName;
@@ -57,6 +57,13 @@ impl Context {
 
     pub(crate) fn tier(&self) -> Result<&Tier> {
         self.topics.context.tier.as_deref().ok_or(TableError::NoStore)
+    }
+
+    /// Waits until a job on a topic's table may start.
+    pub(crate) async fn slot<'a>(&self, slots: &'a Slots, topic: &TopicName) -> Slot<'a> {
+        let of_tenant = || Some(self.tier().ok()?.store_of(topic.tenant().as_str()).to_string());
+        let store = self.records().get(topic).map(|it| it.store.clone()).or_else(of_tenant);
+        slots.take(topic.tenant(), &store.unwrap_or_default()).await
     }
 
     /// Runs a task until the broker starts to shut down.

@@ -123,7 +123,7 @@ impl TableCopy {
         }
     }
 
-    /// A partition that was unloaded meanwhile asks again at its next load.
+    /// A partition that is no longer loaded asks again at its next load.
     async fn attach(&mut self, arrived: BTreeSet<TopicName>) {
         let topics = &self.context.topics;
         for handle in arrived.iter().filter_map(|name| topics.get(name)) {
@@ -162,14 +162,18 @@ impl TableCopy {
         let Some(Pending { start, .. }) = pending.first() else { return u64::MAX };
         let is_empty =
             self.context.records().get(&self.topic).is_none_or(|it| it.summary.committed_ms.is_none());
-        if is_empty || pending.iter().map(|it| it.start.backlog_bytes).sum::<u64>() >= EARLY_BYTES {
+        let is_near_quota = pending.iter().any(|it| it.start.backlog_bytes >= it.start.backlog_bytes_max);
+        if is_empty
+            || is_near_quota
+            || pending.iter().map(|it| it.start.backlog_bytes).sum::<u64>() >= EARLY_BYTES
+        {
             return 0;
         }
         let phase_ms = u64::from(topic_hash(&self.topic)) % start.commit_interval_ms;
         (start.since_ms + 1 + phase_ms).next_multiple_of(start.commit_interval_ms) - phase_ms
     }
 
-    /// Returns false if it must be repeated, because the table or its policy has changed meanwhile.
+    /// Returns false if it must be repeated, because the table or its policy has changed.
     async fn round(&mut self, pending: &[Pending]) -> Result<bool> {
         let table_id = self.context.records().get(&self.topic).map(|it| it.id);
         if table_id.is_none()
@@ -255,10 +259,10 @@ impl TableCopy {
         }
     }
 
-    /// Returns `None` if the table was disabled meanwhile.
+    /// Returns `None` if the table is no longer enabled.
     async fn convert(&mut self, pending: &[Pending]) -> Result<Option<Converted>> {
         let context = &*self.context;
-        let _slot = context.conversions.take(self.topic.tenant()).await;
+        let _slot = context.slot(&context.conversions, &self.topic).await;
         let table = match context.records().get(&self.topic) {
             Some(record) => context.table(&self.topic, (*record).clone())?,
             // The table may have been dropped during the wait.

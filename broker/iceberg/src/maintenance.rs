@@ -99,7 +99,7 @@ async fn visit(context: &Context, topic: TopicName) -> TopicName {
 }
 
 async fn maintain(context: &Context, topic: &TopicName, record: &TableRecord) -> Result<()> {
-    let _slot = context.compactions.take(topic.tenant()).await;
+    let _slot = context.slot(&context.compactions, topic).await;
     // Rows must not be dropped under a retention that has just been raised.
     if retention_ms(context, topic).is_some() {
         context.records().current_policy(topic).await?;

@@ -59,7 +59,7 @@ impl Tables {
     /// Creates a topic's table unless it exists.
     pub fn create<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<()>> {
         Box::pin(async {
-            let _slot = self.context.commits.take(topic.tenant()).await;
+            let _slot = self.context.slot(&self.context.commits, topic).await;
             let table = self.context.table_or_new(topic).await?;
             self.context.jobs.run(table, Task::Create, None).await.map(drop)
         })

@@ -132,8 +132,8 @@ pub struct Config {
 pub struct TablesConfig {
     /// The program `geminga-tables`. If empty, it is looked for beside this program, and then on the `PATH`.
     pub program: PathBuf,
-    /// The most tables whose messages this broker converts at a time, 2 to 256. As many can commit, and half as many are
-    /// compacted. One tenant gets half of each.
+    /// The most tables in one object store whose messages this broker converts at a time, 2 to 256. As many can commit, and
+    /// half as many are compacted. One tenant gets half of each, and all stores together twice as many.
     pub jobs_max: u64,
     /// Seconds for which queries can still read a replaced snapshot, 1 to 31536000. It must exceed twice the longest job,
     /// because unused files of this age are deleted.

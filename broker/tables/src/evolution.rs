@@ -1,14 +1,19 @@
 //! Gives each field of a schema its column. Columns are added and widened, but never dropped or renamed.
 //!
-//! A column's comment records its field if the name does not: `Field 3 of shop.Order`, or `Field "total"`.
+//! A column's comment records its field if the name does not: `Field 3 of shop.Order`, or `Field "sum", "total"` with
+//! each name that the field has had.
 
 use crate::own_columns;
 use crate::shape::{COLUMNS_MAX, Field, Kind, Shape, check_name, too_many_columns};
 use iceberg::spec::{
     ListType, MapType, NestedField, NestedFieldRef, PrimitiveType, Schema, StructType, Type,
 };
+use serde_json::json;
 use std::collections::HashSet;
 use std::sync::Arc;
+
+/// The most names of a field that its column records.
+const NAMES_MAX: usize = 8;
 
 /// Sets the column of each field. Returns the schema that the table needs for that, unless it is the current one.
 pub fn bind<E>(fields: &mut [Field<E>], schema: &Schema, last_id: i32) -> Result<Option<Schema>, String> {
@@ -52,8 +57,9 @@ fn fits<E>(shape: &Shape<E>, column: &Type) -> bool {
     }
 }
 
-fn named_comment(name: &str) -> String {
-    format!("Field \"{name}\"")
+fn named_comment<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    let quoted: Vec<_> = names.into_iter().map(|it| json!(it).to_string()).collect();
+    format!("Field {}", quoted.join(", "))
 }
 
 fn numbered_comment((number, message): &(u32, String)) -> String {
@@ -62,26 +68,26 @@ fn numbered_comment((number, message): &(u32, String)) -> String {
 
 /// A column's field, as its comment gives it.
 enum Origin<'a> {
-    Named(&'a str),
+    Named(Vec<String>),
     Numbered(u32, &'a str),
 }
 
 fn origin(column: &NestedField) -> Origin<'_> {
     let parse = || {
         let rest = column.doc.as_deref()?.strip_prefix("Field ")?;
-        if let Some(quoted) = rest.strip_prefix('"') {
-            return quoted.strip_suffix('"').map(Origin::Named);
+        if rest.starts_with('"') {
+            return serde_json::from_str(&format!("[{rest}]")).ok().map(Origin::Named);
         }
         let (number, message) = rest.split_once(" of ")?;
         Some(Origin::Numbered(number.parse().ok()?, message))
     };
-    parse().unwrap_or(Origin::Named(&column.name))
+    parse().unwrap_or_else(|| Origin::Named(vec![column.name.clone()]))
 }
 
 /// Whether a column was made for this field.
 fn is_own<E>(field: &Field<E>, _: &NestedField, origin: &Origin<'_>) -> bool {
     match (origin, &field.number) {
-        (Origin::Named(name), None) => *name == field.name,
+        (Origin::Named(names), None) => names.contains(&field.name),
         (Origin::Numbered(number, message), Some(own)) => *number == own.0 && *message == own.1,
         _ => false,
     }
@@ -89,14 +95,14 @@ fn is_own<E>(field: &Field<E>, _: &NestedField, origin: &Origin<'_>) -> bool {
 
 /// Whether a column was made for an earlier name of the field, or for the same name in another format or message.
 fn is_related<E>(field: &Field<E>, column: &NestedField, origin: &Origin<'_>) -> bool {
-    let name = match origin {
-        Origin::Named(name) => *name,
+    let names = match origin {
+        Origin::Named(names) => names,
         Origin::Numbered(_, message) if field.number.as_ref().is_some_and(|own| own.1 == *message) => {
             return false;
         }
-        Origin::Numbered(..) => &column.name,
+        Origin::Numbered(..) => std::slice::from_ref(&column.name),
     };
-    field.name == name || field.aliases.iter().any(|alias| alias == name)
+    names.iter().any(|name| field.name == *name || field.aliases.contains(name))
 }
 
 /// A name that no engine confuses with another. Most ignore case, and take a dot for a path.
@@ -150,6 +156,15 @@ impl Binder {
             field.column = found.unwrap_or(columns.len());
             if let Some(at) = found {
                 columns[at] = self.bind_column(&mut field.shape, &columns[at])?;
+                // Later versions of the schema may lack the alias.
+                if let Origin::Named(names) = &origins[at]
+                    && !names.contains(&field.name)
+                    && names.len() < NAMES_MAX
+                {
+                    check_name(&field.name)?;
+                    Arc::make_mut(&mut columns[at]).doc =
+                        Some(named_comment(names.iter().chain([&field.name])));
+                }
                 continue;
             }
             check_name(&field.name)?;
@@ -160,7 +175,7 @@ impl Binder {
                 .number
                 .as_ref()
                 .map(numbered_comment)
-                .or_else(|| (name != field.name).then(|| named_comment(&field.name)));
+                .or_else(|| (name != field.name).then(|| named_comment([&field.name])));
             columns.push(column.into());
         }
         Ok(columns)

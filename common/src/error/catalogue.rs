@@ -240,7 +240,7 @@ codes! {
         correct the cause that the message names. See [Tables](../operations/tables.md#failures).";
     4031 TABLE_CATALOG_FAILED: "the external Iceberg catalog failed", pulsar 2, http 503, grpc 14,
         retry true, advice "Check the catalog, `tables.catalog_url` and its credentials. The messages wait in \
-        the topic meanwhile.";
+        the topic.";
     4032 TABLE_MISSED_MESSAGES: "messages were removed before they reached a table", pulsar 2, http 500, grpc 15,
         retry false, advice "A TTL, an evicting quota or a truncation was faster than the copy, or the table was \
         disabled. Give the topic a retention that outlasts such a delay.";

@@ -40,7 +40,7 @@ def test_small_files_are_merged_and_unreferenced_ones_deleted(binary: str, tmp_p
                 # A crash leaves such a file.
                 (first,) = table.files("data/*")
                 shutil.copy(first, first.with_name(f"{first.name.split('-')[0]}-{'0' * 16}.parquet"))
-        # There is one file for each day, if midnight has passed meanwhile.
+        # There is one file for each day, if midnight has passed during the test.
         days = {row["_publish_time"].date() for row in table.rows()}
         if len(days) == 1:
             table.wait_for(lambda status: status["files"] == 1, "the files are merged")

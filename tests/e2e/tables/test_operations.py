@@ -68,7 +68,7 @@ def test_enable_disable_and_drop(server: Server, kafka: Kafka, table: Table) -> 
     assert status["policy"] == {"enabled": True, "commitIntervalSeconds": 5, "retentionSeconds": 30 * 86400}
 
     files = table.files()
-    command("drop", "--yes")
+    assert "with its 5 rows. Dropped no messages" in command("drop", "--yes")
     assert table.status()["location"] is None
     wait_until(lambda: not any(file.exists() for file in files), "the files are deleted")
     command("enable")
@@ -80,7 +80,8 @@ def test_a_table_goes_with_its_topic(server: Server, kafka: Kafka, table: Table)
     table.enable()
     table.copied(3)
     files = table.files()
-    assert "with its table of 3 rows" in admin(server, "topics", "delete", table.name, status=1)
+    assert "with 1 table of 3 rows" in admin(server, "topics", "delete", table.name, status=1)
+    assert "and 1 table of 3 rows" in admin(server, "tenants", "delete", table.address.warehouse, "--recursive", status=1)
     admin(server, "topics", "delete", table.name, "--force", "--yes")
     wait_until(lambda: not any(file.exists() for file in files), "the files are deleted")
     kafka.write(kafka.topic(name=table.topic), numbered(1, 7))
@@ -132,6 +133,29 @@ def test_messages_that_are_removed_first_are_counted(server: Server, kafka: Kafk
     assert table.status()["missedMessages"] == 25 and "25 messages" in causes(table)["table_missed_messages"]
     assert 25 in metric(server.http, "geminga_table_missed_messages_total")
     wait_until(lambda: "GM-4032" in server.log.read_text(), "the log has a warning")
+
+
+@pytest.mark.parametrize("policy", ["messageTTL?messageTTL=30", "backlogQuota"])
+def test_messages_are_copied_before_a_policy_removes_them(kafka: Kafka, table: Table, policy: str) -> None:
+    table.call("POST", policy, {"limitSize": 100_000, "policy": "consumer_backlog_eviction"})
+    record = Record(None, bytes(60_000 if policy == "backlogQuota" else 1), (), NOW_MS)
+    kafka.write(table.topic, [record])
+    table.enable(commitIntervalSeconds=86400)
+    table.copied(1)
+    kafka.write(table.topic, [record])
+    table.copied(2)
+
+
+def test_nothing_else_moves_the_subscription_or_renumbers_the_schemas(server: Server, kafka: Kafka, table: Table) -> None:
+    kafka.write(table.topic, numbered(1))
+    table.enable()
+    table.copied(1)
+    subscription = f"/admin/v2/persistent/{table.name}-partition-0/subscription/__geminga-table"
+    for action in ("skip_all", "skip/1", "expireMessages/0", "resetcursor/0"):
+        status, text = request(server.http, "POST", f"{subscription}/{action}")
+        assert status == 412 and "disable the table" in text, (action, text)
+    status, text = request(server.http, "DELETE", f"/admin/v2/schemas/{table.name}/schema?force=true")
+    assert status == 409 and "without force" in text
 
 
 def test_a_table_counts_against_the_quota(server: Server, kafka: Kafka, table: Table, seed: int) -> None:

@@ -137,14 +137,16 @@ def test_columns_follow_the_schema(kafka: Kafka, registry: SchemaRegistryClient,
         *avro(registry, table, renamed, {"amount": 5}),
         version({"Count": 6, "_offset": 7}, Count="int", _offset="int"),
         version({"count": 8}, count="int"),
+        version({"amount": 9}, amount="int"),
         None,
     )
-    assert table.values(6) == [
+    assert table.values(7) == [
         {"count": 1, "code": 2, "to": {"x": 3, "y": None}},
         {"count": 2**40, "code_string": "x", "to": {"x": None, "y": True}},
         {"count": 5},
         {"Count_int": 6, "_offset_int": 7},
         {"count": 8},
+        {"count": 9},
         {"_tombstone": True},
     ]
 

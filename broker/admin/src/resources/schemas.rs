@@ -15,11 +15,12 @@ use geminga_api::schemas::{
     VersionLocation, VersionNumber,
 };
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
-use geminga_broker_catalog::{Deleted, SchemaCompatibility};
+use geminga_broker_catalog::{Deleted, SchemaCompatibility, TableRecords};
 use geminga_broker_rules::policies::schema_compatibility;
 use geminga_broker_schema::{
     SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema, join_key_value, split_key_value,
 };
+use geminga_common::error::Code;
 use geminga_common::names::{Domain, TopicName};
 use serde::Deserialize;
 use serde_json::Value;
@@ -105,6 +106,10 @@ async fn metadata(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Jso
 
 async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<VersionNumber>> {
     if req.flag(FORCE) {
+        if TableRecords(&rest.namespaces).policy(&topic.base()).is_some_and(|it| it.enabled) {
+            let reason = "the versions would start again at 0, and the table would decode waiting messages with the wrong schema";
+            return Err(RestError::conflict(format!("{}: {reason}. Delete without force", Code::CONFLICT)));
+        }
         rest.schemas.purge(topic).await?;
         return Ok(Json(VersionNumber { version: -1 }));
     }

@@ -18,6 +18,7 @@ use geminga_common::ids::{EntryId, LedgerId, Position, TopicId};
 use std::sync::Arc;
 
 const READ_BYTES: usize = 1 << 20;
+const INTERVAL_MIN_MS: u64 = 500;
 
 /// What a copy must know before it reads.
 #[derive(Clone, Copy, Debug)]
@@ -26,8 +27,10 @@ pub struct CopyStart {
     pub topic_id: TopicId,
     /// Whether a copy has compared the topic with its current table.
     pub is_compared: bool,
-    /// The time between commits.
+    /// The time between commits. It is shorter than the policy's if messages would expire first.
     pub commit_interval_ms: u64,
+    /// A backlog of this size must not wait, because a quota would soon evict it.
+    pub backlog_bytes_max: u64,
     /// Since when a message has waited, in milliseconds since 1970.
     pub since_ms: u64,
     /// The stored size of the messages that wait and are not behind an open transaction.
@@ -92,10 +95,16 @@ impl TableReader {
                 let sub = subs.by_name.get(TABLE_SUBSCRIPTION)?;
                 let rule = topic.policies.table?;
                 let copy = subs.table_copy.as_ref()?;
+                let backlog_rules = &topic.policies.backlog;
+                let half = |limit: Option<u64>| limit.map_or(u64::MAX, |it| it / 2);
                 let is_mirrored = topic.policies.is_mirror || topic.policies.promoted_at > 0;
                 Some(CopyStart {
                     topic_id: topic.log.topic_id(),
-                    commit_interval_ms: rule.commit_interval_ms,
+                    commit_interval_ms: rule
+                        .commit_interval_ms
+                        .min(half(backlog_rules.expire_after_ms()))
+                        .max(INTERVAL_MIN_MS),
+                    backlog_bytes_max: half(backlog_rules.evict_above_bytes()).max(1),
                     is_compared: copy.is_compared,
                     since_ms: copy.since_ms?,
                     backlog_bytes: backlog
@@ -124,7 +133,7 @@ impl TableReader {
             .await
     }
 
-    /// Reads some of the indexes. It makes no progress if the first of them was removed meanwhile.
+    /// Reads some of the indexes. It makes no progress if the first of them no longer exists.
     pub async fn read(&mut self, from: u64, limit: u64) -> Result<TableEntries, TopicError> {
         let topic = self.handle.resume(Message::Reader);
         let at = match self.bookmark.filter(|(index, _)| *index == from) {

@@ -10,7 +10,7 @@ use crate::state::TopicState;
 use crate::subscriptions::replicated_flag;
 use crate::subscriptions::reserved_names::is_reserved;
 use geminga_broker_catalog::clusters::is_replicator;
-use geminga_broker_catalog::reserved::COMPACTION_SUBSCRIPTION;
+use geminga_broker_catalog::reserved::{COMPACTION_SUBSCRIPTION, TABLE_SUBSCRIPTION};
 use geminga_broker_rules::quota::RateScope;
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::cursor::WriteError;
@@ -19,7 +19,12 @@ use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 
 fn reserved(name: &SubscriptionName) -> TopicError {
-    TopicError::Precondition(format!("subscription {name} is reserved; delete its queue or sessions instead"))
+    let advice = if name.as_str() == TABLE_SUBSCRIPTION {
+        "disable the table"
+    } else {
+        "delete its queue or sessions"
+    };
+    TopicError::Precondition(format!("subscription {name} is reserved; {advice} instead"))
 }
 
 impl TopicTask {
@@ -46,6 +51,14 @@ impl TopicTask {
             AdminRequest::Seek(name, to, reply) => subscriptions::seek(subs, topic, name, None, to, reply),
             AdminRequest::UnackedRuns(name, range, reply) => {
                 reply.send(subscriptions::unacked_runs::list(subs, topic, &name, range))
+            }
+            AdminRequest::Skip(name, _, reply) if name.as_str() == TABLE_SUBSCRIPTION => {
+                reply.send(Err(reserved(&name)))
+            }
+            AdminRequest::Expire(name, _, reply) | AdminRequest::ExpireTo(name, _, reply)
+                if name.as_str() == TABLE_SUBSCRIPTION =>
+            {
+                reply.send(Err(reserved(&name)))
             }
             AdminRequest::Skip(name, count, reply) => admin::skip(subs, topic, &name, count, reply),
             AdminRequest::Expire(name, secs, reply) => admin::expire_by_age(subs, topic, name, secs, reply),

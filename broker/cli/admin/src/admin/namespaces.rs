@@ -1,7 +1,7 @@
 //! `geminga admin namespaces`, and the deletion of a namespace or tenant with its contents.
 
 use super::scope::{Namespace, Scope as _};
-use super::{grants, policies, topics};
+use super::{grants, policies, tables, topics};
 use crate::client::Client;
 use crate::confirm::{Consent, Loss};
 use crate::error::coded;
@@ -150,6 +150,9 @@ impl Contents {
                 return Err(coded(Code::CONFLICT, text));
             }
             action += &format!(" with {contents}");
+            if let Some(tables) = tables::describe(client, self.topics.keys().collect()).await? {
+                action += &format!(" and {tables}");
+            }
         }
         let loss = Loss::stored(client, &self.topics.values().flatten().cloned().collect::<Vec<_>>()).await?;
         let change = async {

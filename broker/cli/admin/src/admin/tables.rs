@@ -5,6 +5,7 @@ use crate::client::Client;
 use crate::confirm::{Consent, Loss};
 use crate::error::coded;
 use crate::output::{Column, details};
+use crate::partitions::each;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{duration, parse_duration, plural, size, text, time};
@@ -116,10 +117,14 @@ fn table_of(topic: &TopicName) -> Resource {
     Resource::topic(topic).at("icebergTable")
 }
 
-/// Completes "delete topic T" if the topic has a table. The previous release has no such route.
-pub(super) async fn mention(client: &Client, topic: &TopicName) -> String {
-    let status = client.get::<TableStatus>(&table_of(topic)).await.ok().filter(|it| it.location.is_some());
-    status.map(|it| format!(" with its table of {}", plural(it.rows, "row"))).unwrap_or_default()
+/// The tables of some topics, such as "2 tables of 30 rows", if they have any. The previous release has no such route.
+pub(super) async fn describe(client: &Client, topics: Vec<&TopicName>) -> Result<Option<String>> {
+    let found =
+        each(topics, async |topic| Ok(client.get::<TableStatus>(&table_of(topic)).await.ok())).await?;
+    let rows: Vec<u64> =
+        found.iter().flatten().filter(|it| it.location.is_some()).map(|it| it.rows).collect();
+    let text = format!("{} of {}", plural(rows.len() as u64, "table"), plural(rows.iter().sum(), "row"));
+    Ok((!rows.is_empty()).then_some(text))
 }
 
 impl TopicVerb {
@@ -164,14 +169,9 @@ impl TopicVerb {
                     disable().await?;
                     client.call(Method::DELETE, &table).await
                 };
-                consent
-                    .run(
-                        session,
-                        &format!("delete the table of topic {topic}"),
-                        Loss::Exactly(status.rows),
-                        drop,
-                    )
-                    .await
+                let action =
+                    format!("delete the table of topic {topic} with its {}", plural(status.rows, "row"));
+                consent.run(session, &action, Loss::Exactly(0), drop).await
             }
         }
     }

@@ -40,7 +40,7 @@ pub(super) async fn check(
             (_, result) => report.findings.push(unreadable(stored.key, result.err())),
         }
     }
-    // They are listed last, so that a table that was dropped meanwhile is in one of the lists.
+    // They are listed last, so that a table that is dropped during the check is in one of the lists.
     for stored in list_all(meta, &keys.dropped_tables_prefix()).await? {
         match decode::<DroppedTable>(&stored.value) {
             Ok(dropped) => report.to_be_removed += take(&dropped.topic, &dropped.table)?.files.len(),

@@ -13,7 +13,7 @@ use geminga_proto_tables::files;
 
 const PAGE: usize = 1000;
 
-/// What has become of a table.
+/// How a rollback has changed a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TableChange {
     /// It has the rows of later commits.
