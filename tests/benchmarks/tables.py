@@ -7,6 +7,7 @@ import os
 import random
 import statistics
 import subprocess
+import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -120,12 +121,13 @@ def compare_latency(server: Server, history: Table, rounds: int, seconds: int) -
     found: dict[str, list[float]] = {"no table": [], "table": [], "history": []}
     for _ in range(rounds):
         for name, p99s in found.items():
+            machine.settle(1)
             if name == "history":
                 history.call("POST", "table", {"enabled": False})
                 history.call("DELETE", "icebergTable")
                 history.enable()
             report = json.loads(tools.output(*load(server, copied if name == "table" else plain, seconds)))
-            p99s.append(report["latency_us"]["p99"] / 1000)
+            p99s.append(report["latency_ms"]["p99"])
             while any(table.status()["lagMessages"] for table in (copied, history)):
                 time.sleep(0.5)
     for name, p99s in found.items():
@@ -158,12 +160,12 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, nargs="+", default=[300, 3000])
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=15)
+    parser.add_argument("--bucket", type=Path, help="a directory for the tables; by default on the server's disk")
     args = parser.parse_args()
     for megabytes in args.megabytes:
-        with scratch() as root:
+        with scratch() as root, tempfile.TemporaryDirectory(dir=args.bucket or root) as bucket:
             machine.require_space(root, 6 * megabytes / 1000)
-            (root / "bucket").mkdir()
-            settings = variables("standalone", offload_url=f"file://{root}/bucket", offload_removal_grace_s="0")
+            settings = variables("standalone", offload_url=f"file://{bucket}", offload_removal_grace_s="0")
             settings |= variables("standalone_broker_tables", program=str(args.tables_binary.resolve()))
             with Server(args.binary, root / "data", ports=["kafka", *PLAIN_PORTS], environment=settings) as server:
                 table = convert(server, megabytes)

@@ -195,7 +195,7 @@ impl BlobStore for Directory {
         async move {
             let staged = self.staged(key, upload)?;
             // Parts arrive in order, so each is appended to the temporary file.
-            Self::blocking(key, move || staged.append(&bytes)).await.map(|()| Part(String::new()))
+            Self::blocking(key, move || staged.append_part(&bytes)).await.map(|()| Part(String::new()))
         }
         .boxed()
     }

@@ -58,6 +58,11 @@ impl StagedFile {
         bytes.iter().try_for_each(|piece| (&self.file).write_all(piece))
     }
 
+    /// Also writes the bytes to the disk. One sync of a whole large file would stall a journal on the same disk.
+    pub(super) fn append_part(&self, bytes: &[Bytes]) -> Result<()> {
+        self.append(bytes).and_then(|()| self.file.sync_data())
+    }
+
     /// Gives the file its final name, durably.
     pub(super) fn complete(&self) -> Result<()> {
         self.file.sync_all()?;
