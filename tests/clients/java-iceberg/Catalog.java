@@ -1,4 +1,9 @@
+import jakarta.servlet.DispatcherType;
+import jakarta.servlet.Filter;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
 import java.net.InetSocketAddress;
+import java.util.EnumSet;
 import java.util.Map;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.iceberg.jdbc.JdbcCatalog;
@@ -9,7 +14,7 @@ import org.eclipse.jetty.http.UriCompliance;
 import org.eclipse.jetty.server.HttpConnectionFactory;
 import org.eclipse.jetty.server.Server;
 
-/** Serves Iceberg's REST catalog API. Its arguments are a port and a directory for its database. */
+/** Serves Iceberg's REST catalog API. Its arguments are a port, a directory for its database, and the token that it requires. */
 public final class Catalog {
   private Catalog() {}
 
@@ -20,6 +25,16 @@ public final class Catalog {
     catalog.initialize("test", Map.of("uri", database, "warehouse", arguments[1], "clients", "1"));
     ServletContextHandler handler = new ServletContextHandler();
     handler.addServlet(new RESTCatalogServlet(new RESTCatalogAdapter(catalog)), "/*");
+    Filter login =
+        (request, response, next) -> {
+          HttpServletRequest http = (HttpServletRequest) request;
+          if (http.getRequestURI().endsWith("/oauth/tokens") || ("Bearer " + arguments[2]).equals(http.getHeader("Authorization"))) {
+            next.doFilter(request, response);
+          } else {
+            ((HttpServletResponse) response).sendError(401);
+          }
+        };
+    handler.addFilter(login, "/*", EnumSet.of(DispatcherType.REQUEST));
     handler.getServletHandler().setDecodeAmbiguousURIs(true);
     Server server = new Server(new InetSocketAddress("127.0.0.1", Integer.parseInt(arguments[0])));
     // The levels of a namespace are separated by a control character.

@@ -18,12 +18,15 @@ from . import engines, faulty_worker
 from .engines import Address
 from .table import Table
 
+# What the catalog's OAuth endpoint gives the client `geminga`.
+TOKEN = "client-credentials-token:sub=geminga"
+
 
 def start_catalog(port: int, directory: Path) -> JavaProgram:
     project = tools.CLIENTS / "java-iceberg"
     jars = tools.install_jars("iceberg-catalog", engines.ICEBERG_VERSION, project / "catalog.pom.xml")
     tools.compile_java(jars, directory, project / "Catalog.java")
-    catalog = JavaProgram(f"{directory}:{jars}/*", "Catalog", str(port), str(directory))
+    catalog = JavaProgram(f"{directory}:{jars}/*", "Catalog", str(port), str(directory), TOKEN)
     assert catalog.read() == "ready"
     return catalog
 
@@ -34,10 +37,13 @@ def test_an_external_catalog(binary: str, tables_program: str, tmp_path: Path, l
     url, program = f"http://127.0.0.1:{port}", str(faulty_worker.install(tmp_path, tables_program))
     server = standalone(binary, tmp_path, "kafka")
     server.environment |= variables("standalone_broker_tables", catalog_url=url, program=program)
+    (credential := tmp_path / "credential").write_text("geminga:secret\n")
+    login = {"catalog_oauth_url": f"{url}/v1/oauth/tokens", "catalog_credential_file": str(credential)}
+    server.environment |= variables("standalone_broker_tables", **login)
     with server, Kafka(server.address) as kafka:
         topic, records = kafka.topic(), numbered(4)
         table = Table.of(server, f"{NAMESPACE}/{topic}")
-        table = replace(table, address=Address(url, "", "public.default", topic), readers=engines.selected(long))
+        table = replace(table, address=Address(url, "", "public.default", topic, TOKEN), readers=engines.selected(long))
         with start_catalog(port, tmp_path):
             kafka.write(topic, records[:1])
             table.enable()

@@ -83,7 +83,13 @@ fn only_the_listed_routes_skip_a_role_check_and_writes_need_write_access() {
     assert_eq!(with(Permission::Public), ["/status.html", "/openapi.json", "/admin/v2/brokers/ready"]);
     assert_eq!(
         with(Permission::Authenticated),
-        ["/metrics/", "/admin/v2/clusters", "/admin/v2/brokers/version"]
+        [
+            "/metrics/",
+            "/iceberg/v1/config",
+            "/iceberg/v1/{tenant}/namespaces",
+            "/admin/v2/clusters",
+            "/admin/v2/brokers/version"
+        ]
     );
     for route in served() {
         assert!(route.method.is_some() && !route.pattern.open_ended, "{} is too broad", route.pattern);

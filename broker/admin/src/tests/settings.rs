@@ -69,8 +69,14 @@ async fn applied_returns_the_topics_then_the_namespaces_then_the_brokers_value()
     for policy in crate::enforced_policies::TOPIC {
         let path = format!("{T}/t/{}?applied=true", policy.replace("backlogQuota", "backlogQuotaMap"));
         let (status, _, body) = s.ask("GET", &format!("/admin/v2{path}"), "", "").await;
-        assert_eq!((status, body.is_empty()), (200, *policy == "offloadPolicies"), "{policy}");
+        let has_no_default = matches!(*policy, "offloadPolicies" | "table");
+        assert_eq!((status, body.is_empty()), (200, has_no_default), "{policy}");
     }
+    s.table(&[
+        ("POST", "/namespaces/public/default/table", r#"{"enabled":false,"retentionSeconds":7}"#, 204, "="),
+        ("GET", &format!("{T}/t/table?applied=true"), "", 200, r#""retentionSeconds":7"#),
+    ])
+    .await;
 }
 
 #[tokio::test]

@@ -218,7 +218,7 @@ mod tests {
     fn the_stored_form_of_a_record_is_stable() {
         let stored = r#"{"id":7,"store":"eu","location":"s3://b/c/tables/t/0000000000000007","is_external":false,
             "is_created":true,"metadata":["metadata/x",9],"summary":{"rows":1,"files":2,"bytes":3,"missed":4,
-            "committed_ms":5,"oldest_ms":6,"due_ms":null},"error":"full"}"#;
+            "committed_ms":5,"updated_ms":8,"oldest_ms":6,"due_ms":null},"error":"full"}"#;
         let record: TableRecord = serde_json::from_str(stored).unwrap();
         assert_eq!(serde_json::to_string(&record).unwrap(), stored.split_whitespace().collect::<String>());
     }
