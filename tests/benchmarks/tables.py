@@ -22,6 +22,7 @@ from harness.names import NAMESPACE
 from harness.presets import variables
 from harness.processes import scratch
 from harness.server import PLAIN_PORTS, Server
+from harness.waiting import wait_until
 
 from . import machine
 
@@ -113,6 +114,13 @@ def load(server: Server, table: Table, seconds: int) -> list[str]:
     return [server.binary, "perf", "produce", *flags, "--warmup=1", "--json"]
 
 
+def drop(table: Table) -> None:
+    files = table.files()
+    table.call("POST", "table", {"enabled": False})
+    table.call("DELETE", "icebergTable")
+    wait_until(lambda: not any(file.exists() for file in files), "the files are deleted")
+
+
 def compare_latency(server: Server, history: Table, rounds: int, seconds: int) -> None:
     """The same load on a topic without a table, on one with a table, and on the first while another converts its history."""
     plain, copied = (Table.of(server, f"{NAMESPACE}/{name}") for name in ("plain", "copied"))
@@ -120,11 +128,10 @@ def compare_latency(server: Server, history: Table, rounds: int, seconds: int) -
     copied.enable()
     found: dict[str, list[float]] = {"no table": [], "table": [], "history": []}
     for _ in range(rounds):
+        drop(history)
         for name, p99s in found.items():
             machine.settle(1)
             if name == "history":
-                history.call("POST", "table", {"enabled": False})
-                history.call("DELETE", "icebergTable")
                 history.enable()
             report = json.loads(tools.output(*load(server, copied if name == "table" else plain, seconds)))
             p99s.append(report["latency_ms"]["p99"])
@@ -157,9 +164,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
     parser.add_argument("tables_binary", type=Path)
-    parser.add_argument("--megabytes", type=int, nargs="+", default=[300, 3000])
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=int, default=15)
+    parser.add_argument("--megabytes", type=int, nargs="+", default=[100, 1000])
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=int, default=8)
     parser.add_argument("--bucket", type=Path, help="a directory for the tables; by default on the server's disk")
     args = parser.parse_args()
     for megabytes in args.megabytes:
