@@ -2,7 +2,7 @@
 
 use crate::commits::Commits;
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Result, TableError};
 use crate::{copy, deletion, maintenance, worker};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -12,6 +12,9 @@ use geminga_broker_topic::loading::Topics;
 use geminga_common::names::TopicName;
 use geminga_proto_tables::Task;
 use std::sync::Arc;
+use std::time::Duration;
+
+const SECOND_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 
 /// The Iceberg tables of a cluster, as one broker works on them. Its methods check no permission.
 pub struct Tables {
@@ -60,8 +63,19 @@ impl Tables {
     pub fn create<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<()>> {
         Box::pin(async {
             let _slot = self.context.slot(&self.context.commits, topic).await;
-            let table = self.context.table_or_new(topic).await?;
-            self.context.jobs.run(table, Task::Create, None).await.map(drop)
+            let attempt = || async {
+                self.context
+                    .jobs
+                    .run(self.context.table_or_new(topic).await?, Task::Create, None)
+                    .await
+                    .map(drop)
+            };
+            // The first conversion creates the table too. Some catalogs answer the slower of the two with an error.
+            match attempt().await {
+                Err(TableError::Catalog(_)) => tokio::time::sleep(SECOND_ATTEMPT_DELAY).await,
+                result => return result,
+            }
+            attempt().await
         })
     }
 
