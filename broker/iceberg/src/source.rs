@@ -129,7 +129,7 @@ impl Reading<'_> {
         while progress.next < limit && !self.is_full() {
             let next = progress.next;
             let mut read = match reader.read(next, limit).await {
-                // What was read is committed, and the next conversion fails before it writes a file.
+                // The earlier messages are committed, and the next conversion fails before it writes a file.
                 Err(_) if self.bytes > 0 => break,
                 read => read?,
             };
