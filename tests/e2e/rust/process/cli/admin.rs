@@ -119,6 +119,7 @@ const POLICIES: &str = "
     schema-auto-update-strategy | forward
     persistence | 1 1 1 | ensemble=1 write-quorum=1 ack-quorum=1 mark-delete-rate=0.0
     offload | age=2d size=2GiB deletion-lag=2h read-from=object-store
+    table | enabled=off commit-interval=30s retention=7d
     offload-threshold | 2GiB
     offload-age | 2d
     offload-deletion-lag | 2h
