@@ -150,7 +150,7 @@ impl Contents {
                 return Err(coded(Code::CONFLICT, text));
             }
             action += &format!(" with {contents}");
-            if let Some(tables) = tables::describe(client, self.topics.keys().collect()).await? {
+            if let Some(tables) = tables::describe(client, self.topics.keys().collect()).await {
                 action += &format!(" and {tables}");
             }
         }

@@ -6,6 +6,7 @@ use crate::confirm::{Consent, Loss};
 use crate::error::coded;
 use crate::output::{Column, details};
 use crate::partitions::each;
+use crate::refusal::status_of;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{duration, parse_duration, plural, size, text, time};
@@ -13,7 +14,7 @@ use anyhow::Result;
 use geminga_api::tables::{TableLag, TablePolicy, TableStatus};
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use std::time::Duration;
 
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -118,13 +119,20 @@ fn table_of(topic: &TopicName) -> Resource {
 }
 
 /// The tables of some topics, such as "2 tables of 30 rows", if they have any. The previous release has no such route.
-pub(super) async fn describe(client: &Client, topics: Vec<&TopicName>) -> Result<Option<String>> {
-    let found =
-        each(topics, async |topic| Ok(client.get::<TableStatus>(&table_of(topic)).await.ok())).await?;
+pub(super) async fn describe(client: &Client, topics: Vec<&TopicName>) -> Option<String> {
+    let status = async |topic| match client.get::<TableStatus>(&table_of(topic)).await {
+        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => Ok(None),
+        found => found.map(Some),
+    };
+    // A damaged topic can still be deleted.
+    let found = match each(topics, status).await {
+        Ok(found) => found,
+        Err(error) => return Some(format!("an unknown number of tables ({error})")),
+    };
     let rows: Vec<u64> =
         found.iter().flatten().filter(|it| it.location.is_some()).map(|it| it.rows).collect();
     let text = format!("{} of {}", plural(rows.len() as u64, "table"), plural(rows.iter().sum(), "row"));
-    Ok((!rows.is_empty()).then_some(text))
+    (!rows.is_empty()).then_some(text)
 }
 
 impl TopicVerb {

@@ -137,7 +137,7 @@ impl Verb {
             Self::Browse { name, query } => query.show(session, name.resource().at("messages")).await,
             Self::Delete { name: Topic { topic }, force, consent } => {
                 let all = partitions(client, &topic).await?;
-                let table = tables::describe(client, vec![&topic]).await?.map(|it| format!(" with {it}"));
+                let table = tables::describe(client, vec![&topic]).await.map(|it| format!(" with {it}"));
                 let action = format!("delete topic {topic}{}", table.unwrap_or_default());
                 let loss = Loss::stored(client, &all).await?;
                 consent.run(session, &action, loss, delete(client, &topic, &all, force)).await
