@@ -10,7 +10,7 @@ x-s3-keys: &s3-keys
   AWS_SECRET_ACCESS_KEY: ${S3_SECRET_KEY:-geminga-development}
 
 x-node: &node
-  image: geminga:0.4.0
+  image: geminga:0.5.0
   # The service bookie-1 builds the image.
   pull_policy: never
   restart: unless-stopped

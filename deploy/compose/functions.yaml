@@ -9,7 +9,7 @@ services:
   broker-2: *broker
 
   functions:
-    image: geminga-functions:0.4.0
+    image: geminga-functions:0.5.0
     build: ../functions
     restart: unless-stopped
     read_only: true

@@ -1,5 +1,5 @@
 # Build from the root of the repository, with BuildKit:
-#   docker build -f deploy/docker/Dockerfile -t geminga:0.4.0 .
+#   docker build -f deploy/docker/Dockerfile -t geminga:0.5.0 .
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /source

@@ -1,5 +1,5 @@
 # The function worker. Build from the root of the repository:
-#   docker build -t geminga-functions:0.4.0 deploy/functions
+#   docker build -t geminga-functions:0.5.0 deploy/functions
 
 FROM maven:3.9-eclipse-temurin-17 AS build
 ENV GEMINGA_FUNCTIONS_HOME=/opt/geminga/installed

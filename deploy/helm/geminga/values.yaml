@@ -224,7 +224,7 @@ backup:
 functions:
   enabled: false
   # No image is published. Build deploy/functions/Dockerfile and push it to your registry.
-  image: geminga-functions:0.4.0
+  image: geminga-functions:0.5.0
   replicas: 2
   # With tls: a secret with tls.crt and tls.key for the service and the pods, and ca.crt. It must have the CA of tls.secretName.
   tlsSecretName: ""
