@@ -15,6 +15,7 @@
 //! | 6 | Ledgers may hold MQTT and AMQP messages. Cursor logs may hold the tables of these protocols. |
 //! | 7 | Cursor logs may hold split entries and log starts. MQTT has more kinds of rows, and AMQP stores `BCC` keys. Open ledgers may be resumed, and bookies may write bulk files. Users, revoked tokens, ACLs, client quotas and subjects may be stored. |
 //! | 8 | Each ACL is a record of its own. RabbitMQ's patterns may have ASCII classes. Secrets may be encrypted. Tenants may have quotas for metadata. Bookies may add shards. |
+//! | 9 | The formats of release 0.5, which `docs/reference/releases.md` lists. |
 //!
 //! Levels are stored as decimal text. Two rules make raising safe:
 //!
@@ -43,7 +44,7 @@ pub struct Level(pub u32);
 
 impl Level {
     /// The highest level that this build can read.
-    pub const SUPPORTED: Self = Self(8);
+    pub const SUPPORTED: Self = Self(9);
 
     /// The lowest level at which this build runs. It reads the data of lower levels, but cannot write their formats.
     pub const MINIMUM: Self = Self(7);
@@ -73,6 +74,8 @@ impl Level {
     pub const ICEBERG_TABLES: Self = Self(8);
     /// The level from which an AMQP queue and an MQTT session report how their clients acknowledge.
     pub const ACK_PROGRESS: Self = Self(8);
+    /// The level from which the formats that keep commands and defaults from dropping messages may be stored.
+    pub const SAFE_DEFAULTS: Self = Self(9);
 
     /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]
