@@ -190,6 +190,8 @@ def protocols(binary, release, directory):
             module.write(server, name)
         documents = {path: call(server.http, "GET", f"/admin/{path}") for path in VIEWS}
         documents |= backup_reports(Backups(binary, directory / "backups", server.http))
+        # A scrape may show an earlier measurement of the groups, such as one from before their first commit.
+        wait_until(lambda: "geminga_group_lag_messages" in metric_names(server.http), "the groups' lag is measured")
         seen = {
             "operations": set(operations(server.http)),
             "metrics-protocols": {name for name in metric_names(server.http) if name.startswith(PROTOCOL_METRICS)},
