@@ -31,7 +31,6 @@ use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_catalog::{Changes, Deleted};
 use geminga_broker_topic::loading::{Topics, survey, unloaded_topics};
 use geminga_common::metadata::MetaError;
-use geminga_common::metadata::cluster_level::Level;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -103,10 +102,7 @@ pub(crate) fn start(
 
 async fn follow_level(topics: Arc<Topics>, deleted: Arc<Changes<Deleted>>) {
     deletions::add_bundles(&topics, &deleted);
-    tokio::join!(
-        unloaded_topics::convert_records(&topics),
-        side_ledgers::await_level(&topics, Level::SUPPORTED)
-    );
+    tokio::join!(unloaded_topics::convert_records(&topics), side_ledgers::await_levels(&topics));
 }
 
 async fn close_idle_cursor_logs(topics: Arc<Topics>) {

@@ -28,10 +28,12 @@ pub(super) async fn delete_abandoned_ledgers(storage: Arc<Storage>, in_cluster: 
     }
 }
 
-/// Wakes the loaded topics once the cluster has reached a level, which may let them store more of their state.
-pub(super) async fn await_level(topics: &Topics, level: Level) {
-    while topics.context.level.refresh(level).await != Ok(true) {
-        tokio::time::sleep(PAUSE).await;
+/// Wakes the loaded topics at each level that the cluster reaches, which may let them store more of their state.
+pub(super) async fn await_levels(topics: &Topics) {
+    for level in (Level::MINIMUM.0 + 1..=Level::SUPPORTED.0).map(Level) {
+        while topics.context.level.refresh(level).await != Ok(true) {
+            tokio::time::sleep(PAUSE).await;
+        }
+        topics.loaded().iter().for_each(|topic| topic.policies_changed());
     }
-    topics.loaded().iter().for_each(|topic| topic.policies_changed());
 }
