@@ -1,5 +1,6 @@
 """Runs the servers of a fixture, with the same configuration for writing and for reading it."""
 
+import base64
 import json
 import os
 import subprocess
@@ -66,6 +67,7 @@ class Deployment(Endpoints, ExitStack):
         self.binary, self.directory, self.bucket_root = binary, directory, bucket_root
         self.settings = dict(LEVEL_7_SETTINGS) if release.level >= 7 else {}
         self.environment: dict[str, str] = {}
+        self.last_bookie_settings: dict[str, str] = {}
         self.peer_server: Server | None = None
         offload = f'url = "file://{bucket_root}/bucket", deletion_lag_s = 0'
         if release.level >= 7:
@@ -78,6 +80,14 @@ class Deployment(Endpoints, ExitStack):
             self.nodes.start_etcd()
         else:
             self.nodes = self.push(Server(binary, directory / "data", self.config, ports=release.ports))
+        if release.level >= 8:
+            (key := directory / "secrets.key").write_bytes(base64.b64encode(bytes(range(32))))
+            # Packages and function state need the address of a worker, but do not call it.
+            values = {"secrets_key_file": str(key), "function_workers": f"http://127.0.0.1:{self.own_port('http')}"}
+            self.settings |= variables("standalone_broker", **values) | variables("broker_service", **values)
+
+    def own_port(self, name: str) -> int:
+        return self.nodes.port_of[name] if isinstance(self.nodes, Server) else self.nodes.ports["broker", name]
 
     def add_peer(self) -> None:
         """The peer starts and stops together with the other servers."""
@@ -89,8 +99,7 @@ class Deployment(Endpoints, ExitStack):
         config = write_config(self.directory / "peer", text)
         peer = self.push(Server(self.binary, self.directory / "peer/data", config, ports=("pulsar", "http", "kafka")))
         self.peer_server = peer
-        nodes = self.nodes
-        own = [nodes.port_of[name] if isinstance(nodes, Server) else nodes.ports["broker", name] for name in ("pulsar", "http")]
+        own = [self.own_port(name) for name in ("pulsar", "http")]
         self.settings |= {f"REDIRECT_PORT_{n}": str(port) for n, port in enumerate([*peer.port_of.values(), *own], 1)}
 
     @property
@@ -108,9 +117,9 @@ class Deployment(Endpoints, ExitStack):
             self.peer_server.environment = self.environment
             self.peer_server.start()
         if isinstance(self.nodes, Cluster):
-            self.nodes.settings = self.environment
             # The broker starts last: until a bookie is ready, etcd holds the port of its previous run.
             for name in BOOKIES:
+                self.nodes.settings = self.environment | (self.last_bookie_settings if name == BOOKIES[-1] else {})
                 self.nodes.start_bookie(name)
         self.start_broker()
 

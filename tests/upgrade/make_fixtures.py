@@ -12,6 +12,7 @@ from pathlib import Path
 from types import ModuleType
 
 from harness.cluster import Cluster
+from harness.presets import variables
 from harness.processes import scratch
 from harness.tools import REPOSITORY
 
@@ -47,6 +48,7 @@ def write(release: Release, kind: str, binary: str, directory: Path) -> None:
             return str(server.geminga("backup", "create", "backup")["id"]) if kind == "standalone" else None
 
         server.add_peer()
+        server.last_bookie_settings = variables("bookie_store", shards="1")
         begun = time.monotonic()
         server.start(clock.FIRST_RUN)
         contents.create(server.http)
@@ -57,6 +59,7 @@ def write(release: Release, kind: str, binary: str, directory: Path) -> None:
         assert time.monotonic() - begun < clock.SECOND_RUN - clock.FIRST_RUN, "too slow: the clock would go backwards"
 
         begun = time.monotonic()
+        server.last_bookie_settings = variables("bookie_store", shards="2")
         server.start(clock.SECOND_RUN)
         last = write_states(server, state.IN_LAST_RUN | state.IN_BOTH_RUNS, "killed")
         expected = contents.fill(server, 1) | {"states": states + last, "offloaded": [contents.PLAIN, contents.BATCHED]}

@@ -50,4 +50,5 @@ RELEASES = [
     Release("0.1", "9792ed5", 0, ("standalone", "offload", "cluster"), ("pulsar", "http")),
     Release("0.2", "d59176e2", 6, ("standalone", "cluster"), ALL_PORTS),
     Release("0.3", "65606b3d", 7, ("standalone", "cluster"), ALL_PORTS),
+    Release("0.4", "e4981c27", 8, ("standalone", "cluster"), ALL_PORTS),
 ]

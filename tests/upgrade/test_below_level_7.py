@@ -13,6 +13,7 @@ from .deployment import BOOKIES, Deployment
 from .releases import RELEASES
 from .test_data import check
 
+# The last release that runs below level 7.
 PREVIOUS = RELEASES[2]
 
 
@@ -70,12 +71,13 @@ def test_the_level_is_raised_under_the_previous_release(stopped, saved, binary):
     stopped.binary = nodes.binary = PREVIOUS.binary()
     stopped.start(None)
     assert "Raised the cluster level to 7." in stopped.cluster_level("--raise")
-    nodes.binary = binary
-    for name in BOOKIES:
-        nodes.terminate(name)
-        nodes.start_bookie(name)
-    stopped.stop_broker()
-    stopped.start_broker()
+    for later in (*(release.binary() for release in RELEASES[3:]), binary):
+        nodes.binary = later
+        for name in BOOKIES:
+            nodes.terminate(name)
+            nodes.start_bookie(name)
+        stopped.stop_broker()
+        stopped.start_broker()
     assert_converted(stopped, saved)
 
 

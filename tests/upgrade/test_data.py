@@ -9,17 +9,26 @@ from pathlib import Path
 
 import pytest
 
+from e2e.tables.table import Table
 from harness.cluster import Cluster
 from harness.rest import call, metric
 
-from . import clock, contents, etcd_dump, traffic
+from . import clock, contents, etcd_dump, table, traffic
 from .deployment import FREQUENT_SWEEPS, Deployment
 from .documents import assert_contains
 from .releases import RELEASES, Release
 from .state import RESTORED, call_each, having
 
+
+def marks(release: Release, kind: str) -> list[pytest.MarkDecorator]:
+    """Since 0.3, a fixture has nearly all state of the next release's and takes as long, so it moves to a later tier."""
+    if release in RELEASES[2:-1]:
+        return [pytest.mark.long if kind == "cluster" else pytest.mark.full]
+    return [pytest.mark.full] if kind == "cluster" else []
+
+
 FIXTURES = [
-    pytest.param(release, kind, id=f"{release}-{kind}", marks=[pytest.mark.full] if kind == "cluster" else [])
+    pytest.param(release, kind, id=f"{release}-{kind}", marks=marks(release, kind))
     for release in RELEASES
     for kind in release.fixtures
 ]
@@ -86,7 +95,7 @@ def test_fixture(binary: str, release: Release, kind: str, tmp_path: Path) -> No
         check(server, expected, "after the upgrade")
         call_each("after_upgrade", server, states)
         server.stop()
-        assert "is at level 7." in server.cluster_level()
+        assert f"is at level {max(release.level, 7)}." in server.cluster_level()
 
         server.settings |= FREQUENT_SWEEPS if release.level >= 7 else {}
         server.start(clock.RESTART if states else None)
@@ -136,3 +145,16 @@ def test_rebuild_from_the_buckets(binary: str, release: Release, tmp_path: Path)
         assert re.findall(r"^! (GM-\d+)", done.stdout, re.MULTILINE) == ["GM-4017"], done.stdout + done.stderr
         server.start(clock.UPGRADE)
         call_each("after_rebuild", server, having("after_rebuild", expected["states"]))
+
+
+@pytest.mark.parametrize("release", RELEASES[3:], ids=str)
+@pytest.mark.full
+@pytest.mark.usefixtures("tables_program")
+def test_table(binary: str, release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The table keeps its rows, and gets each later message once."""
+    texts = [*release.unpack("table", tmp_path)["texts"], "new"]
+    monkeypatch.chdir(tmp_path)
+    with table.deployment(binary, tmp_path, release) as server:
+        server.start(clock.UPGRADE)
+        table.publish(server, texts[-1:], 1)
+        assert [row["text"] for row in Table.of(server, table.TOPIC).copied(len(texts))] == texts

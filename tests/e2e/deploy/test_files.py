@@ -95,7 +95,7 @@ def test_the_check_of_an_upgrade_sees_the_brokers_listeners():
     assert 'GEMINGA_BROKER_KAFKA_LISTENERS="wrong"' in run("helm", "template", "geminga", CHART, TRIAL, *flags)
 
 
-@pytest.mark.parametrize("release", ["0.2", "0.3"])
+@pytest.mark.parametrize("release", ["0.2", "0.3", "0.4"])
 def test_the_values_of_earlier_charts_still_render(release, tmp_path):
     """As with --reuse-values, the keys that this chart has added are missing."""
     tools.require("helm")

@@ -21,6 +21,7 @@ from . import (
     access,
     amqp,
     amqp_extensions,
+    amqp_sections,
     attempts,
     backups,
     bulk_files,
@@ -31,22 +32,28 @@ from . import (
     delays,
     deletions,
     filters,
+    functions,
     history,
     kafka,
     kafka_groups,
+    kafka_replicas,
     log_start,
     mirror,
+    moved_entries,
     mqtt,
     mqtt_extensions,
     mqtt_parking,
+    mqtt_routing,
     nsq,
     object_class,
     placement,
+    pulsar_groups,
     registry,
     remoting,
     replication,
     resumed,
     rocketmq,
+    secrets,
     selectors,
     set_aside,
     share_groups,
@@ -65,15 +72,18 @@ def by_name(*modules: ModuleType) -> dict[str, ModuleType]:
 # Written before the clean stop, and again before the kill.
 IN_BOTH_RUNS = by_name(catalog, compaction, deduplication, delays, filters, transactions, kafka, mqtt, amqp, nsq, rocketmq)
 IN_BOTH_RUNS |= by_name(bulk_files, object_class)
-# Written only before the kill, which halves their test time. `resumed` comes first because it kills the broker, and the next
-# two because their state needs a minute.
-IN_LAST_RUN = by_name(resumed, mqtt_parking, log_start, access, amqp_extensions, attempts, backups, client_quotas, history)
+# Written only before the kill, which halves their test time. `moved_entries` comes first because it flushes the journal,
+# `resumed` next because it kills the broker, and the next two because their state needs a minute.
+IN_LAST_RUN = by_name(moved_entries)
+IN_LAST_RUN |= by_name(resumed, mqtt_parking, log_start, access, amqp_extensions, attempts, backups, client_quotas, history)
 IN_LAST_RUN |= by_name(kafka_groups, mirror, mqtt_extensions, placement, registry, remoting, replication, selectors, set_aside)
-IN_LAST_RUN |= by_name(share_groups, stores, deletions)
+IN_LAST_RUN |= by_name(share_groups, stores, amqp_sections, functions, kafka_replicas, mqtt_routing, pulsar_groups, secrets)
+IN_LAST_RUN |= by_name(deletions)
 FEATURES = IN_BOTH_RUNS | IN_LAST_RUN
 # The features that are checked after a restore. A backup leaves out the others, or has only their messages.
 RESTORED = by_name(catalog, compaction, deduplication, delays, filters, transactions, kafka, mqtt, amqp, nsq, rocketmq)
 RESTORED |= by_name(access, amqp_extensions, attempts, client_quotas, registry, remoting, selectors, share_groups)
+RESTORED |= by_name(amqp_sections, functions, moved_entries, mqtt_routing, secrets)
 
 
 def having(function: str, states: Iterable[State]) -> list[State]:
