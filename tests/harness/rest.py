@@ -4,8 +4,8 @@ import json
 import re
 import threading
 import urllib.request
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -32,25 +32,35 @@ def request(url: str, method: str, path: str, body: str | bytes | None = None) -
 
 
 @contextmanager
-def refusing_proxy(url: str, path_suffix: str, status: int) -> Iterator[str]:
-    """Yields the URL of a proxy for `url` that answers `status` for the paths with that suffix."""
+def proxy(url: str, intercept: Callable[[str], int | None]) -> Iterator[str]:
+    """Yields the URL of a proxy for `url`. It first calls `intercept` with each path, which may return the status to answer."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            found, text = (status, "") if self.path.endswith(path_suffix) else request(url, self.command, self.path, body)
-            self.send_response(found)
+            status, answer = intercept(self.path), b""
+            if status is None:
+                with closing(HTTPConnection(url.removeprefix("http://"), timeout=TIMEOUT_S)) as connection:
+                    connection.request(self.command, self.path, body, JSON)
+                    response = connection.getresponse()
+                    status, answer = response.status, response.read()
+            self.send_response(status)
             self.end_headers()
-            self.wfile.write(text.encode())
+            self.wfile.write(answer)
 
-        do_POST = do_GET
+        do_POST = do_PUT = do_DELETE = do_GET
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as proxy:
-        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
-            yield f"http://127.0.0.1:{proxy.server_port}"
+            yield f"http://127.0.0.1:{server.server_port}"
         finally:
-            proxy.shutdown()
+            server.shutdown()
+
+
+def refusing_proxy(url: str, path_suffix: str, status: int) -> AbstractContextManager[str]:
+    """A proxy that answers `status` for the paths with that suffix."""
+    return proxy(url, lambda path: status if path.endswith(path_suffix) else None)
 
 
 class TryAgain(Exception):

@@ -4,6 +4,7 @@
 //! topic, which the owner authorizes like any other.
 
 use crate::api::{ApiError, ApiFuture, PartialPosition, StatsOptions, Target};
+use crate::backend::message_count;
 use crate::browse::{self, PageRequest, Redriven};
 use crate::concurrent::try_buffered;
 use crate::forward::{self, Call};
@@ -16,8 +17,10 @@ use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use geminga_api::policies::PolicyLoss;
 use geminga_api::{Diagnosis, InternalStats, MessageId, MessagePage, RedriveRequest, RedriveResult};
 use geminga_broker_cluster::ownership::Member;
+use geminga_broker_rules::policies::TopicPolicies;
 use geminga_broker_topic::AdminRequest;
 use geminga_common::names::{SubscriptionName, TopicName};
 use serde::de::DeserializeOwned;
@@ -36,6 +39,11 @@ pub(crate) fn each<'a, I, T: Send + 'static, F: Future<Output = RestResult<T>> +
     operation: impl Fn(I) -> F + Send + 'a,
 ) -> BoxFuture<'a, RestResult<Vec<T>>> {
     try_buffered(CONCURRENCY, topics.into_iter().map(operation))
+}
+
+fn is_in_use(stats: &TopicStats) -> bool {
+    let has_consumers = stats.subscriptions.values().any(|subscription| !subscription.consumers.is_empty());
+    has_consumers || !stats.publishers.is_empty() || !stats.replication.is_empty()
 }
 
 /// The REST form of an operation on one topic.
@@ -159,6 +167,53 @@ impl<'a> FanOut<'a> {
     pub(crate) async fn delete_topic(self, topic: &TopicName, force: bool) -> ApiResult {
         let remote = RestCall::new(Method::DELETE, format!("?force={force}"));
         self.run(topic, remote, &|| self.rest.backend.delete_topic(topic, force).boxed()).await
+    }
+
+    /// Fails if the topic would refuse its deletion.
+    pub(crate) async fn check_deletion(self, topic: &TopicName, force: bool) -> ApiResult {
+        let remote = RestCall::new(Method::GET, format!("/deletionCheck?force={force}"));
+        match self.run(topic, remote, &|| self.rest.backend.check_deletion(topic, force).boxed()).await {
+            // A broker of release 0.4 lacks the route.
+            Err(ApiError::TopicNotFound(_)) if force => Ok(()),
+            Err(ApiError::TopicNotFound(_)) => match self.topic_stats(topic, StatsOptions::default()).await {
+                Ok(stats) if is_in_use(&stats) => Err(ApiError::Busy(
+                    "Topic has active producers/subscriptions, or is replicated".to_owned(),
+                )),
+                Ok(_) | Err(ApiError::TopicNotFound(_)) => Ok(()),
+                Err(error) => Err(error),
+            },
+            checked => checked,
+        }
+    }
+
+    /// Deletes a topic whose partitioned topic or namespace is being deleted.
+    pub(crate) async fn complete_deletion(self, topic: &TopicName) -> ApiResult {
+        let remote = RestCall::new(Method::DELETE, "?force=true&decided=true");
+        match self.run(topic, remote, &|| self.rest.backend.complete_deletion(topic).boxed()).await {
+            Err(ApiError::TopicNotFound(_)) => Ok(()),
+            deleted => deleted,
+        }
+    }
+
+    /// Counts what `policies` would drop. `query` is the REST form of the change that leads to them.
+    pub(crate) async fn policy_loss(
+        self,
+        topic: &TopicName,
+        query: &str,
+        policies: &TopicPolicies,
+    ) -> ApiResult<PolicyLoss> {
+        let remote = RestCall::new(Method::GET, format!("/policyLoss{query}"));
+        let local = || message_count::dropped_under(&self.rest.backend, topic, policies).boxed();
+        match self.run(topic, remote, &local).await {
+            Err(ApiError::TopicNotFound(_))
+                if self.rest.namespaces.topic_stored(topic).await.unwrap_or(true) =>
+            {
+                Err(ApiError::Unavailable(format!(
+                    "the owner of {topic} cannot count, as it runs an older release"
+                )))
+            }
+            counted => counted,
+        }
     }
 
     pub(crate) async fn unload_topic(self, topic: &TopicName) -> ApiResult {

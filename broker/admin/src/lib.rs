@@ -35,6 +35,7 @@ mod browse;
 mod concurrent;
 mod console;
 mod credentials;
+mod deletion;
 mod enforced_policies;
 mod every_broker;
 mod explain;

@@ -9,6 +9,7 @@ use crate::history;
 use crate::request::Request;
 use crate::response::{RestError, RestResult};
 use geminga_broker_amqp::AmqpServer;
+use geminga_broker_auth::ChangedValues;
 use geminga_broker_catalog::Namespaces;
 use geminga_broker_gateway::Session;
 use geminga_broker_node::balancing::Balancing;
@@ -19,6 +20,9 @@ use geminga_common::clock::Clock;
 use geminga_common::connections::PortLimiters;
 use geminga_common::metadata::cluster_level::Level;
 use geminga_common::names::TopicName;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::json;
 use std::sync::{Arc, OnceLock};
 
 /// Access to the broker for one request. It exists only after the request has been authorized.
@@ -43,9 +47,17 @@ pub(crate) struct Rest {
     pub(crate) function_table: Arc<FunctionTable>,
     /// The client for the function workers, which is built for the first request to them.
     pub(crate) worker_client: Arc<OnceLock<reqwest::Client>>,
+    /// The old and the new value of the setting that the request has changed.
+    pub(crate) changed_values: Arc<Mutex<Option<ChangedValues>>>,
 }
 
 impl Rest {
+    /// Adds the values of a setting before and after the request to its line in the audit log. `None` means not set.
+    pub(crate) fn audit_values<T: Serialize>(&self, old: Option<&T>, new: Option<&T>) {
+        let [old, new] = [old, new].map(|value| json!(value).to_string());
+        *self.changed_values.lock() = Some(ChangedValues { old, new });
+    }
+
     pub(crate) fn schema_history(&self, topic: &TopicName) -> History {
         History::of(&self.schemas, &self.namespaces, topic)
     }

@@ -104,6 +104,16 @@ pub struct AuditedChange {
     pub request: String,
     /// The response's status code. If it is not set, the change may or may not have been made.
     pub status: Option<u16>,
+    /// Set if the request has changed one setting.
+    pub values: Option<ChangedValues>,
+}
+
+/// A setting before and after a change, as JSON.
+pub struct ChangedValues {
+    /// The value before the change.
+    pub old: String,
+    /// The value after it.
+    pub new: String,
 }
 
 impl Drop for AuditedChange {
@@ -112,7 +122,9 @@ impl Drop for AuditedChange {
         let client = &self.client;
         let request = self.request.as_str();
         let status = self.status;
-        tracing::info!(target: AUDIT_TARGET, %client, role, proxy, request, status, "admin change");
+        let (old, new) =
+            self.values.as_ref().map(|values| (values.old.as_str(), values.new.as_str())).unzip();
+        tracing::info!(target: AUDIT_TARGET, %client, role, proxy, request, status, old, new, "admin change");
     }
 }
 

@@ -43,7 +43,7 @@ mod token;
 mod users;
 
 pub use access_keys::{AccessKey, WRONG_SIGNATURE};
-pub use audit::{AUDIT_TARGET, AuditedChange, RefusalCounts};
+pub use audit::{AUDIT_TARGET, AuditedChange, ChangedValues, RefusalCounts};
 pub use authenticator::{AuthError, Authenticator, Credentials, Identity};
 pub use authorizer::Roles;
 pub use config::Config;

@@ -17,7 +17,7 @@
 //! | `topic_directory` | the identity and settings of all topics of a namespace, in memory |
 //! | `topic_lists` | watches of a namespace's topic list, shared by all clients |
 //! | [`scalable`], `partition_watches` | partitioned topics as Pulsar's v5 API sees them; watches of their counts and properties |
-//! | `record_cache` | in-memory copies of records, updated by watches and local writes |
+//! | `record_cache` | in-memory copies of records, updated by watches and local writes; whether a request has read an outdated one |
 //! | `codec`, [`lenient_json`] | the versioned stored format; JSON parsing that is as lenient as Pulsar's |
 //!
 //! Records are JSON because they are small, change rarely, and operators read them during incidents. Each
@@ -77,12 +77,13 @@ pub use policy_values::{
     PublishRate, QuotaPolicy, ReadPriority, Retention, SchemaAutoUpdate, SchemaCompatibility, SubscribeRate,
     TopicType,
 };
-pub use record_cache::{RecordCache, UntypedCache};
+pub use record_cache::{CacheReads, RecordCache, UntypedCache};
 pub use registry::Namespaces;
 pub use registry::acl_records::{AclChange, AclRecords, AclSelection};
 pub use registry::backup_holds::{BackupHolds, is_in_scope};
 pub use registry::boundaries::{Boundaries, has_bundle};
 pub use registry::cluster_records::{ClusterRecords, RemoteClusters};
+pub use registry::deletions::{DeletionScope, Deletions, Remaining};
 pub use registry::incarnations::Incarnations;
 pub use registry::login_records::{Account, LoginRecords, MosquittoSalt, ScramCredential, User};
 pub use registry::metadata_quota::{Admission, MetadataQuota};
@@ -96,7 +97,6 @@ pub use registry::secret_records::SecretRecords;
 pub use registry::settings::{BrokerSettings, SettingError, SettingRecords};
 pub use registry::sweep::{Deleted, Sweep, Sweeper};
 pub use registry::tables::{DroppedTable, TableRecord, TableRecords, TableStore};
-pub use registry::topics::Deletion;
 pub use secrets::{Encrypted, MissingKey, Secret, SecretKeys};
 pub use tenant_limit::TenantLimit;
 pub use topic_directory::{TopicDescription, TopicDirectory};

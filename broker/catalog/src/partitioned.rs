@@ -18,6 +18,9 @@ pub struct PartitionedTopicMetadata {
     /// deletion is complete.
     #[serde(default)]
     pub deleted: bool,
+    /// Set together with `deleted` when the deletion can no longer be refused; see [`crate::Deletions`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deletion_decided: bool,
     /// When an administrator created the topic, in milliseconds since 1970; `None` if it was created automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_ms: Option<u64>,
@@ -38,6 +41,6 @@ impl PartitionedTopicMetadata {
     #[must_use]
     pub fn new(partitions: u32, created_ms: Option<u64>, properties: BTreeMap<String, String>) -> Self {
         let incarnation = Some(Rng::from_system().next_u64());
-        Self { partitions, deleted: false, created_ms, incarnation, properties }
+        Self { partitions, deleted: false, deletion_decided: false, created_ms, incarnation, properties }
     }
 }

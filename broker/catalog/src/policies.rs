@@ -180,6 +180,9 @@ policies! {
     pub latency_stats_sample_rate: BTreeMap<String, i32>,
     /// Set while the namespace is being deleted; nothing can be created in it then.
     pub deleted: bool,
+    /// Set together with `deleted` when the namespace goes with its topics; see [`crate::Deletions`]. The admin API hides it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub deletion_decided: bool,
     /// Distinguishes the namespace from earlier ones of its name; see [`crate::Incarnations`]. The admin API hides it.
     /// A namespace that was created below cluster level 7 has none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -286,6 +289,7 @@ impl Default for Policies {
             publish_max_message_rate: BTreeMap::new(),
             latency_stats_sample_rate: BTreeMap::new(),
             deleted: false,
+            deletion_decided: false,
             incarnation: None,
             bounds_sessions: false,
             encryption_required: false,

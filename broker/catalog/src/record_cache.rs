@@ -5,6 +5,10 @@
 //! arrive in either order. A deletion therefore leaves a tombstone with its revision until the watch has
 //! passed that revision, and no read of the store is in progress whose result may be older.
 
+mod reads;
+
+pub use reads::CacheReads;
+
 use crate::decode;
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -88,7 +92,11 @@ impl<V: Send + Sync + 'static> RecordCache<V> {
 
     /// The cached record stored under `key`.
     pub fn get(&self, key: &str) -> Option<Arc<V>> {
-        self.records.read().live.get(key).map(|(_, value)| Self::typed(value))
+        let found =
+            self.records.read().live.get(key).map(|(revision, value)| (*revision, Self::typed(value)));
+        let (revision, value) = found.unzip();
+        reads::record(&self.untyped, key, revision);
+        value
     }
 
     /// Calls `visit` for each record under `prefix`, in key order, and collects the results.

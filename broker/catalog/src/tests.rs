@@ -184,8 +184,7 @@ async fn partition_counts_only_grow_and_topic_names_are_unique() {
     assert_eq!(persistent, ["p-partition-0", "p-partition-1", "p-partition-2", "plain"]);
     assert_eq!(list(DomainMode::All).await.unwrap().len(), 5);
     assert_eq!(list(DomainMode::NonPersistent).await.unwrap().len(), 1);
-    let deletion = names.begin_deletion(&p).await.unwrap();
-    names.delete_partitioned(&p, deletion).await.unwrap();
+    Deletions(&names).finish(decide(&names, &p).await).await.unwrap();
     assert_eq!(names.partition_count(&p), None);
     assert!(matches!(names.grow_partitioned(&p, 4).await, Err(NamespaceError::NotPartitioned(_))));
 }
@@ -359,8 +358,13 @@ async fn a_topics_creation_depends_on_its_namespace_and_its_partitioned_parent()
     assert!(matches!(create(&plain.partition(1), guard).await, TxnOutcome::Committed(_)));
 }
 
+async fn decide(names: &Namespaces, topic: &TopicName) -> Remaining {
+    let decided = Deletions(names).decide(DeletionScope::Partitioned(topic)).await.unwrap();
+    Deletions(names).remaining(&decided[0]).await.unwrap().unwrap()
+}
+
 #[tokio::test]
-async fn deletion_blocks_new_partitions_and_fails_if_its_mark_was_cleared() {
+async fn a_decided_deletion_blocks_new_partitions_and_spares_a_later_topic() {
     let store = store();
     let tasks = TaskGroup::new();
     let names = open(&store, &tasks).await;
@@ -368,8 +372,8 @@ async fn deletion_blocks_new_partitions_and_fails_if_its_mark_was_cleared() {
     let p = topic("p");
     names.create_partitioned(&p, 2, BTreeMap::new()).await.unwrap();
     let early = names.topic_creation_guard(&p.partition(0)).await.unwrap();
-    let deletion = names.begin_deletion(&p).await.unwrap();
-    assert_eq!(deletion.partitions, 2);
+    let first = decide(&names, &p).await;
+    assert_eq!(first.topics, [p.partition(0), p.partition(1)]);
     let late =
         Txn { compares: early, ops: vec![Op::put(names.cluster_keys().topic(&p.partition(0)), &b"x"[..])] };
     assert_eq!(store.txn(late).await.unwrap(), TxnOutcome::CompareFailed, "the guard predates the deletion");
@@ -378,14 +382,58 @@ async fn deletion_blocks_new_partitions_and_fails_if_its_mark_was_cleared() {
         assert!(matches!(refused, Err(NamespaceError::TopicDeleting(_))), "{name}: {refused:?}");
     }
     assert!(matches!(names.grow_partitioned(&p, 3).await, Err(NamespaceError::TopicDeleting(_))));
-    // A second broker joins the same deletion. If either abandons it, the `deleted` flag is cleared for both.
-    assert_eq!(other.begin_deletion(&p).await.unwrap(), deletion);
-    other.abandon_deletion(&p, deletion).await.unwrap();
-    assert!(names.topic_creation_guard(&p.partition(0)).await.is_ok());
-    let again = other.begin_deletion(&p).await.unwrap();
-    assert!(matches!(names.delete_partitioned(&p, deletion).await, Err(NamespaceError::Conflict)));
-    names.abandon_deletion(&p, deletion).await.unwrap();
-    assert!(names.topic_creation_guard(&p.partition(0)).await.is_err(), "another deletion set the mark");
-    other.delete_partitioned(&p, again).await.unwrap();
-    assert!(store.get(&names.cluster_keys().partitioned(&p)).await.unwrap().is_none());
+    // A second broker joins the same deletion, and is first to complete it.
+    Deletions(&other).finish(decide(&other, &p).await).await.unwrap();
+    other.create_partitioned(&p, 1, BTreeMap::new()).await.unwrap();
+    assert!(!Deletions(&names).is_decided(&p.partition(0)).await.unwrap());
+    assert!(matches!(Deletions(&names).finish(first).await, Err(NamespaceError::Conflict)));
+    assert!(store.get(&names.cluster_keys().partitioned(&p)).await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn a_deletion_keeps_clients_out_only_while_it_is_checked() {
+    let store = store();
+    let tasks = TaskGroup::new();
+    let names = open(&store, &tasks).await;
+    let p = topic("p");
+    names.create_partitioned(&p, 2, BTreeMap::new()).await.unwrap();
+    let before = geminga_common::metadata::list_all(&*store, names.cluster_keys().root()).await.unwrap();
+    let deletions = Deletions(&names);
+    let scopes = [
+        DeletionScope::Partitioned(&p),
+        DeletionScope::Namespace(p.namespace()),
+        DeletionScope::Tenant(p.tenant()),
+    ];
+    for scope in scopes {
+        let check = async {
+            deletions.load_marks(&p.partition(1)).await?;
+            assert!(deletions.refuses_clients(&p.partition(1)));
+            Err(NamespaceError::Refused("a client is connected"))
+        };
+        assert!(matches!(
+            deletions.decide_after(scope, Box::pin(check)).await,
+            Err(NamespaceError::Refused(_))
+        ));
+        assert!(!deletions.refuses_clients(&p.partition(1)));
+    }
+    assert!(matches!(names.delete_namespace(p.namespace()).await, Err(NamespaceError::NamespaceNotEmpty(_))));
+    assert_eq!(
+        geminga_common::metadata::list_all(&*store, names.cluster_keys().root()).await.unwrap(),
+        before
+    );
+}
+
+#[tokio::test]
+async fn a_mark_of_an_earlier_release_is_not_completed() {
+    let store = store();
+    let tasks = TaskGroup::new();
+    let names = open(&store, &tasks).await;
+    let p = topic("p");
+    let mark =
+        Op::put(names.cluster_keys().partitioned(&p), r#"{"v":1,"r":{"partitions":2,"deleted":true}}"#);
+    store.txn(Txn { compares: Vec::new(), ops: vec![mark] }).await.unwrap();
+    assert!(Deletions(&names).remaining(&Deleted::Topic(p.clone())).await.unwrap().is_none());
+    decide(&names, &p).await;
+    let stored = store.get(&names.cluster_keys().partitioned(&p)).await.unwrap().unwrap();
+    assert_eq!(stored.value, r#"{"v":1,"r":{"partitions":2,"deleted":true,"deletion_decided":true}}"#);
 }

@@ -4,23 +4,39 @@
 use crate::error::SchemaError;
 use crate::store::Head;
 use crate::subjects::State;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use geminga_broker_catalog::{decode, encode};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{MetadataStore, Op, Txn, list_all_keys};
+use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, list_all_keys};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 
 /// Far more than one topic gets between two backups. It keeps the bytes of a version small, because Pulsar's Python client
 /// decodes them as text.
 const SKIPPED_VERSIONS: u64 = 1024;
 /// Far more than the schema registry of a namespace issues between two backups.
 const SKIPPED_IDS: u32 = 100_000;
+/// The last segment of the key that holds the counter of a schema registry.
+const STATE: &str = "state";
+/// The most writes at a time.
+const CONCURRENCY: usize = 64;
 
-/// Advances the counter of each topic and schema registry that has one. No broker may run.
+/// Advances the counter of each topic and schema registry. One that has no counter yet may have had its first schema since
+/// the backup, so it gets one. No broker may run.
 ///
 /// # Errors
 /// The metadata store has failed, or a record cannot be decoded. Calling it again is safe.
 pub async fn skip_versions(metadata: &dyn MetadataStore, keys: &Keys) -> Result<(), SchemaError> {
+    let topics = list_all_keys(metadata, &keys.all_topics_prefix()).await?;
+    let topics = topics.iter().filter_map(|listed| keys.topic_of_key(&listed.key));
+    create_missing(metadata, topics.map(|topic| keys.schema(&topic)).collect(), encode(&Head::default()))
+        .await?;
+    let namespaces = list_all_keys(metadata, &keys.all_namespaces_prefix()).await?;
+    let namespaces = namespaces.iter().filter_map(|listed| keys.namespace_of_key(&listed.key));
+    let states = namespaces.map(|namespace| keys.subjects_prefix(&namespace) + STATE).collect();
+    create_missing(metadata, states, encode(&State::default())).await?;
     let skip_versions = |head: &mut Head| head.next += SKIPPED_VERSIONS;
     change_all(metadata, &keys.all_schemas_prefix(), |_| true, skip_versions).await?;
     // Imports may have used ids up to the limit of a signed integer.
@@ -29,7 +45,21 @@ pub async fn skip_versions(metadata: &dyn MetadataStore, keys: &Keys) -> Result<
             state.last_id += SKIPPED_IDS;
         }
     };
-    change_all(metadata, &keys.all_subjects_prefix(), |name| name == "state", skip_ids).await
+    change_all(metadata, &keys.all_subjects_prefix(), |name| name == STATE, skip_ids).await
+}
+
+async fn create_missing(
+    metadata: &dyn MetadataStore,
+    keys: BTreeSet<String>,
+    value: Bytes,
+) -> Result<(), MetaError> {
+    let create = |key: String| {
+        metadata
+            .txn(Txn { compares: vec![Compare::Absent(key.clone())], ops: vec![Op::put(key, value.clone())] })
+    };
+    let mut writes = stream::iter(keys).map(create).buffer_unordered(CONCURRENCY);
+    while writes.try_next().await?.is_some() {}
+    Ok(())
 }
 
 /// Changes the chosen records with keys of the form `{prefix}{tenant}/{namespace}/{name}`.

@@ -1,6 +1,7 @@
 //! The age and size beyond which retention hides entries.
 
 use crate::state::TopicState;
+use geminga_broker_rules::policies::TopicPolicies;
 use geminga_broker_storage::managed_ledger::{ReadEntry, Retention};
 
 /// A retention at one moment.
@@ -17,9 +18,14 @@ pub(crate) struct Rule {
 impl Rule {
     /// `None` if the topic has no retention or an unlimited one.
     pub(crate) fn of(topic: &TopicState) -> Option<Self> {
-        let of_view = topic.policies.view_retention();
+        Self::under(topic, &topic.policies)
+    }
+
+    /// The rule that the topic would have under `policies`.
+    pub(crate) fn under(topic: &TopicState, policies: &TopicPolicies) -> Option<Self> {
+        let of_view = policies.view_retention();
         let has_view = of_view.is_some() && topic.compacted.is_some();
-        let retention = of_view.unwrap_or(topic.policies.backlog.retention);
+        let retention = of_view.unwrap_or(policies.backlog.retention);
         (retention != Retention::FOREVER && (retention != Retention::NONE || has_view)).then(|| Self {
             before_ms: retention.time_ms.map(|ms| topic.wall_ms().saturating_sub(ms)),
             bytes: retention.size_bytes,

@@ -49,8 +49,8 @@ pub(crate) enum Message {
     LogOutput(Output),
     /// The record of a non-persistent topic that is being deleted or freed is gone (`true`), or is kept.
     RecordDeleted(Result<bool, TopicError>, Reply<()>),
-    /// The first step of deleting the topic, the deletion of its cursors, has finished.
-    CursorsDeleted(Result<(), WriteError>, Reply<()>),
+    /// The cursor log has stored all earlier writes, so the deletion of the topic can go on.
+    CursorsWritten(Result<(), WriteError>, Reply<()>),
     Subscriptions(Continuation<Subscriptions>),
     Retention(Continuation<Retention>),
     Publisher(Continuation<Publisher>),

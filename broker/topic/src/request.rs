@@ -394,6 +394,10 @@ pub enum AdminRequest {
     Unload(Reply<()>),
     /// Deletes the topic; with `true` even if clients are connected.
     Delete(bool, Reply<()>),
+    /// Fails if [`Self::Delete`] would be refused now.
+    CheckDeletion(bool, Reply<()>),
+    /// What these policies would drop at once.
+    PolicyEffect(Box<geminga_broker_rules::policies::TopicPolicies>, Reply<PolicyEffect>),
 }
 
 /// An operation of one consumer.
@@ -426,6 +430,17 @@ pub enum ConsumerRequest {
     },
     /// Removes the consumer.
     Close(Option<Reply<()>>),
+}
+
+/// What other policies would drop at once.
+#[derive(Clone, Copy, Debug)]
+pub struct PolicyEffect {
+    /// The number of messages that the topic would no longer keep.
+    pub removed: u64,
+    /// The first entry that it would keep.
+    pub start: Position,
+    /// A TTL or an evicting quota would take the entries below this position from every subscription.
+    pub expired_below: Option<Position>,
 }
 
 /// Selects the oldest part of a backlog. The default selects all of it.

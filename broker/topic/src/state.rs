@@ -359,6 +359,11 @@ impl TopicState {
         self.when_read(outcome, Reply::new(move |read| reply.send(read.map(first))));
     }
 
+    /// Whether a deletion that includes this topic is being checked, or is decided.
+    pub(crate) fn refuses_clients(&self) -> bool {
+        geminga_broker_catalog::Deletions(&self.context.namespaces).refuses_clients(&self.name)
+    }
+
     /// Completes a read that was passed to [`Self::when_read`].
     pub(crate) fn read_done(&mut self, token: Token, result: Result<Vec<ReadEntry>, ReadError>) {
         if let Some(then) = self.reads.remove(&token) {

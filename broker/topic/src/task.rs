@@ -293,8 +293,8 @@ impl TopicTask {
         // Do this while the topic is still listed as loaded, so that it cannot be created again in between.
         // A non-persistent topic also ends when it is merely unused, and must keep its grants then.
         if self.is_deleted && self.parts.non_persistent.is_none() {
-            let context = &self.topic.context;
-            Box::pin(delete_after_topic(context.namespaces.clone(), self.topic.name.clone())).await;
+            let cursors = self.subscriptions.cursor_log();
+            Box::pin(delete_after_topic(&self.topic, cursors)).await;
         }
         on_exit(Exit { ownership_in_doubt: self.ownership_in_doubt, settled });
         self.after_exit.drain(..).for_each(|(reply, result)| reply.send(result));
@@ -436,6 +436,10 @@ impl TopicTask {
                 subs.translate_view_acks(topic, key, &mut request);
                 subscriptions::handle(subs, topic, key, request);
             }
+            Message::AddProducer(_, reply) if topic.refuses_clients() => {
+                reply.send(Err(TopicError::NotReady))
+            }
+            Message::Subscribe(_, reply) if topic.refuses_clients() => reply.send(Err(TopicError::NotReady)),
             Message::AddProducer(spec, reply) => self.add_producer(spec, reply),
             Message::RemoveProducer(key, reply) => self.parts.publisher.remove(topic, key, reply),
             Message::Subscribe(spec, reply) => subscriptions::subscribe(subs, topic, spec, reply),
@@ -472,7 +476,7 @@ impl TopicTask {
                 self.after_exit.push((reply, Ok(())));
                 return Err(TopicError::NotReady);
             }
-            Message::CursorsDeleted(result, reply) => return self.cursors_deleted(result, reply),
+            Message::CursorsWritten(result, reply) => return self.delete_record(result, reply),
             Message::Subscriptions(then) => return then(subs, topic),
             Message::Retention(then) => return then(&mut self.parts.retention, topic),
             Message::Publisher(then) => return then(&mut self.parts.publisher, topic),
@@ -693,6 +697,7 @@ impl TopicTask {
             RecordChange::Delete(reply) => {
                 self.is_deleted = result.is_ok();
                 if self.is_deleted {
+                    self.subscriptions.clear();
                     self.topic.context.quotas.storage.remove(&self.topic.name, &self.topic.size);
                 }
                 self.after_exit.push((reply, result));

@@ -1,19 +1,27 @@
 //! Frees the state of a deleted topic while its task ends.
 
-use geminga_broker_catalog::Namespaces;
-use geminga_common::names::TopicName;
-use std::sync::Arc;
+use crate::state::TopicState;
+use geminga_broker_storage::cursor::CursorLog;
 use std::time::Duration;
 
-/// The longest that a deleted topic's task waits for the sweep.
+/// The longest that a deleted topic's task waits for its cursors to be deleted, and for the sweep.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A failure is only logged; the REST API and maintenance repeat the sweep.
-pub(crate) async fn delete_after_topic(namespaces: Namespaces, topic: Arc<TopicName>) {
-    let error = match tokio::time::timeout(TIMEOUT, namespaces.incarnations().finish_deletion(&topic)).await {
-        Ok(Ok(())) => return,
-        Ok(Err(error)) => error.to_string(),
-        Err(timeout) => timeout.to_string(),
-    };
-    tracing::warn!(%topic, error, "cannot free the state of a deleted topic");
+/// A failure is only logged. The REST API and maintenance repeat the sweep, and no topic gets this one's id again.
+pub(crate) fn delete_after_topic(state: &TopicState, cursors: CursorLog) -> impl Future<Output = ()> + use<> {
+    let namespaces = state.context.namespaces.clone();
+    let topic = state.name.clone();
+    let id = state.log.topic_id();
+    async move {
+        let free = async {
+            let deleted = cursors.delete_topic(id).await;
+            namespaces.incarnations().finish_deletion(&topic).await.map_err(|error| error.to_string())?;
+            deleted.map_err(|error| error.to_string())
+        };
+        let freed =
+            tokio::time::timeout(TIMEOUT, free).await.unwrap_or_else(|timeout| Err(timeout.to_string()));
+        if let Err(error) = freed {
+            tracing::warn!(%topic, error, "cannot free the state of a deleted topic");
+        }
+    }
 }

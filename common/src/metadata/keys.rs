@@ -21,6 +21,8 @@
 //! | `bd/{tenant}/{ns}/{range}` | a bundle's epoch counter |
 //! | `tn/{tenant}`, `ns/{tenant}/{ns}` | tenant; namespace |
 //! | `deleted/{tenant}/{ns}`, `deleted/{tenant}/{ns}/{topic}` | a tombstone, until the state under that name is freed; empty |
+//! | `deleting/{lease}` | the tenant, namespace or topic whose deletion is being checked; under a lease of its own |
+//! | `form/{digest}` | the outcome of a console form that was sent in the last minutes; under a lease of its own |
 //! | `incarnation` | the incarnation of new namespaces: 8 bytes, big endian |
 //! | `quota/{tenant}`, `rg/{name}` | a tenant's quota; a resource group |
 //! | `usr/{tenant}/{name}` | a user's hashed passwords |

@@ -14,6 +14,7 @@ from e2e.mqtt.clients import Mqtt
 from e2e.rocketmq.clients import Client, bodies
 from harness.names import unique
 from harness.presets import standalone, variables
+from harness.rest import proxy
 from harness.waiting import TIMEOUT_S, wait_until
 
 from .case import Case
@@ -127,6 +128,24 @@ def test_overwrite_replaces_partitioned_topics_and_those_with_clients(case):
     assert case.numbers(case.name) == list(range(5))
     assert case.kafka(case.name).read("orders") == numbered(3)
     assert case.rest("GET", f"namespaces/{case.name}/autoTopicCreation") is None
+
+
+def test_a_backup_goes_on_without_a_partitioned_topic_that_is_deleted_meanwhile(case):
+    case.keep_messages()
+    case.rest("PUT", f"persistent/{case.name}/going/partitions", 2)
+    for topic in ("t", "going-partition-0", "going-partition-1"):
+        case.publish(range(3), topic=topic)
+    is_first = threading.Lock()
+
+    def delete_before_its_copy(path):
+        if "going-partition-1" in path and is_first.acquire(blocking=False):
+            case.rest("DELETE", f"persistent/{case.name}/going/partitions")
+
+    with proxy(case.server.http, delete_before_its_copy) as url:
+        assert Backups(case.server.binary, case.backups.place, url).run("create", f"--namespace={case.name}")["topics"] == 1
+    case.restore_copy()
+    assert case.rest("GET", f"namespaces/{case.copy}/topics") == [f"persistent://{case.copy}/t"]
+    assert case.numbers(case.copy) == [0, 1, 2]
 
 
 def test_a_copy_shares_nothing_with_its_original(case):

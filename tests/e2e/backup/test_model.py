@@ -4,7 +4,7 @@ import copy
 import itertools
 import random
 import subprocess
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from urllib.error import HTTPError
 
@@ -18,6 +18,8 @@ from .deployments import ClusterDeployment, deployment
 
 # The first has infinite retention and a table. The second keeps only the backlog of its subscription.
 TOPICS = ["kept", "consumed"]
+# The partitions of a topic that only refused actions touch. It is listed between the other two.
+PARTITIONS = [f"divided-partition-{index}" for index in range(3)]
 WEIGHTS = {
     "publish": 8,
     "acknowledge": 4,
@@ -34,14 +36,16 @@ WEIGHTS = {
     "restart_bookie": 1,
     "query": 2,
     "drop_table": 1,
+    "refuse": 4,
 }
-ENDING = ["roll_back", "publish", "query", "back_up", "restore"]
+ENDING = ["roll_back", "publish", "query", "back_up", "refuse", "restore"]
 # Release 0.3 gets a wrong result in the first three.
 KNOWN = {
     "mixed_histories": "publish snapshot publish back_up roll_back publish publish back_up restore",
     "offloaded_since": "publish offload publish snapshot publish offload roll_back",
     "deleted_cursor_log": "publish acknowledge restart_bookie restart acknowledge roll_back",
     "table_ahead_of_its_topic": "publish snapshot publish query roll_back publish query",
+    "every_refusal": "publish query back_up truncate_kept refuse_all",
     "table_dropped_since": "publish query snapshot drop_table publish roll_back publish query",
 }
 
@@ -73,6 +77,8 @@ class Operator:
         self.is_table_saved = False  # Whether the latest snapshot knows the current table.
         for name in TOPICS:
             self._create(name)
+        case.rest("PUT", f"persistent/{case.name}/divided/partitions", len(PARTITIONS))
+        case.rest("POST", f"persistent/{case.name}/divided/retention", FOREVER)
 
     def _create(self, name):
         self.case.client.subscribe(f"{self.case.name}/{name}", "s").close()
@@ -133,8 +139,11 @@ class Operator:
     def restart(self):
         self.server.restart()
 
-    def truncate(self):
-        name = self.rng.choice(TOPICS)
+    def truncate_kept(self):
+        self.truncate("kept")
+
+    def truncate(self, name=None):
+        name = name or self.rng.choice(TOPICS)
         self.case.rest("DELETE", f"persistent/{self.case.name}/{name}/truncate")
         self._remove_all(name)
 
@@ -165,7 +174,7 @@ class Operator:
         if not self.backups:
             return False
         backup = self.rng.choice([max(self.backups)] * 2 + list(self.backups))
-        self.case.restore_copy("--overwrite", f"--backup={backup}")
+        self.case.restore_copy("--overwrite", "--drop-tables", f"--backup={backup}")
         for name, topic in self.backups[backup].items():
             topic.check(self.case.numbers(self.case.copy, topic=name), f"the restored topic {name}")
         restored = set(self.case.numbers(self.case.copy, topic="kept"))
@@ -212,6 +221,47 @@ class Operator:
                 self.case.rest("DELETE", f"persistent/{self.case.name}/{name}/subscription/lost-cursors")
             backlog = self.case.backlog(name)
             assert topic.unread <= set(backlog), f"the subscription of {name} skips {sorted(topic.unread - set(backlog))}"
+
+    def _refusals(self):
+        """Commands that a consumer of the subscription `s` on one of `PARTITIONS` refuses, or that lack a consent."""
+        name = self.case.name
+        commands = [
+            f"topics delete {name}/divided --yes",
+            f"subscriptions delete {name}/divided s --yes",
+            f"namespaces delete {name} --recursive --yes",
+            f"tenants delete {self.case.tenant} --recursive --yes",
+            f"subscriptions seek {name}/consumed s --to {2**62}:0 --yes",
+            f"topics policies set {name}/divided backlog-quota 1B evict",
+            f"topics policies set {name}/kept retention 1M --yes",
+        ]
+        return [[self.server.binary, "admin", *command.split(), f"--http={self.server.http}"] for command in commands]
+
+    def _state(self):
+        """Everything that a refused action could have changed."""
+        name, rest = self.case.name, self.case.rest
+        # The second topic may be trimmed at any time, so only its backlog counts.
+        logs = {topic: self.case.numbers(name, topic=topic) for topic in ["kept", *PARTITIONS]}
+        backlogs = [rest("GET", f"persistent/{name}/{topic}/subscription/s/messageCount") for topic in [*TOPICS, *PARTITIONS]]
+        paths = [f"namespaces/{name}", f"namespaces/{name}/topics", f"persistent/{name}/kept/retention"]
+        paths += [f"persistent/{name}/divided/{suffix}" for suffix in ("partitions", "backlogQuotaMap")]
+        return logs, backlogs, [rest("GET", path) for path in paths], self.table.status()["location"]
+
+    def refuse(self, commands=None):
+        """A refused action changes nothing."""
+        for partition in PARTITIONS:
+            self.case.client.subscribe(f"{self.case.name}/{partition}", "s").close()
+            self.case.publish(itertools.islice(self.numbers, 2), topic=partition)
+        with closing(self.case.client.subscribe(f"{self.case.name}/{self.rng.choice(PARTITIONS)}", "s")):
+            before = self._state()
+            for command in commands or self.rng.sample(self._refusals(), 2):
+                done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+                assert done.returncode == 1, f"{command}: {done.stdout}{done.stderr}"
+                assert self._state() == before, command
+
+    def refuse_all(self):
+        """The table must have rows that its topic no longer keeps."""
+        self.refuse([*self._refusals(), self.case.backups.command("restore", "--overwrite")])
+        self.query()
 
     def check(self):
         for name, topic in self.topics.items():

@@ -119,3 +119,16 @@ def test_an_unloaded_topic_deletes_its_start_after_its_last_ledger(tiered: Tiere
     before = starts(tiered.root / "default")
     tiered.server.start()
     wait_until(lambda: starts(tiered.root / "default") < before, "the last copy is deleted")
+
+
+def test_the_objects_of_a_deleted_topic_are_kept_once_a_rebuild_has_adopted_them(tiered: Tiered) -> None:
+    server = tiered.server
+    with Kafka(server.address_of("kafka")) as kafka:
+        topic = offloaded_topic(tiered, kafka)
+    server.rest("DELETE", f"{TOPICS}/{topic}/partitions?force=true")
+    assert "0 findings" in tiered.storage("rebuild")
+    # It would report the objects as condemned.
+    tiered.storage("fsck", "--verify")
+    server.start()
+    with Kafka(server.address_of("kafka")) as kafka:
+        assert kafka.read(topic) == RECORDS[:16]

@@ -5,7 +5,9 @@ use super::topic_requests::Backend;
 use crate::api::ApiError;
 use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_api::MessageCount;
+use geminga_api::policies::PolicyLoss;
 use geminga_broker_rules::MessageEstimate;
+use geminga_broker_rules::policies::TopicPolicies;
 use geminga_broker_topic::snapshot::Snapshot;
 use geminga_broker_topic::{AdminRequest, BacklogRange, UnackedRuns};
 use geminga_common::error::Code;
@@ -76,6 +78,32 @@ pub(super) async fn unacked(
         entries: found.entries,
         exact: !found.is_cut && scan.entries >= found.entries,
     })
+}
+
+/// The messages that `policies` would remove from the topic, or from the backlog of a subscription.
+pub(crate) async fn dropped_under(
+    backend: &Backend,
+    topic: &TopicName,
+    policies: &TopicPolicies,
+) -> Result<PolicyLoss, ApiError> {
+    let request = |reply| AdminRequest::PolicyEffect(Box::new(policies.clone()), reply);
+    let effect = backend.request(topic, None, request).await?;
+    let mut expired = Vec::new();
+    let mut is_exact = true;
+    if let Some(below) = effect.expired_below.filter(|below| *below > effect.start) {
+        let snapshot = backend.snapshot_of(topic).await?;
+        for sub in snapshot.subscriptions.iter().filter(|sub| sub.durable && sub.floor < below) {
+            let before = |at| BacklogRange { before: Some((at, 0)), entries: None };
+            let all = unacked(backend, topic, &sub.name, before(below)).await?;
+            let removed = unacked(backend, topic, &sub.name, before(effect.start)).await?;
+            is_exact &= all.exact;
+            expired.push(all.messages.saturating_sub(removed.messages));
+        }
+    }
+    // Subscriptions lose the same messages, unless they have acknowledged different ones.
+    let most = expired.iter().copied().max().unwrap_or(0);
+    is_exact &= expired.iter().all(|count| [0, most].contains(count));
+    Ok(PolicyLoss { messages: effect.removed + most, exact: is_exact })
 }
 
 async fn count(backend: &Backend, topic: &TopicName, found: &UnackedRuns) -> Result<MessageCount, ApiError> {

@@ -1,7 +1,7 @@
 //! Runs the handlers' operations on the broker core, and converts the results to Pulsar's form.
 
 mod backlog_analysis;
-mod message_count;
+pub(crate) mod message_count;
 mod operations;
 mod partition_figures;
 mod positions;

@@ -135,6 +135,16 @@ impl Backend {
         self.request(topic, None, |reply| Request::Delete(force, reply)).await
     }
 
+    /// Fails as [`Self::delete_topic`] would, but succeeds for a missing topic.
+    pub async fn check_deletion(&self, topic: &TopicName, force: bool) -> Result<(), ApiError> {
+        self.0.check_deletion(topic, force).await.map_err(|error| api_error(topic, None, error))
+    }
+
+    /// Deletes a topic if the deletion of its partitioned topic or namespace is decided.
+    pub async fn complete_deletion(&self, topic: &TopicName) -> Result<(), ApiError> {
+        self.0.complete_deletion(topic).await.map_err(|error| api_error(topic, None, error))
+    }
+
     /// Unloads a topic, so that its clients look it up again. For a topic that is not loaded, only checks
     /// that it can be loaded.
     pub async fn unload_topic(&self, topic: &TopicName) -> Result<(), ApiError> {

@@ -24,7 +24,7 @@ pub(super) fn done(page: &str, topic: &TopicName, notice: &str) -> Outcome {
 
 pub(super) async fn create_topic(visit: &Visit<'_>) -> RestResult<Outcome> {
     let namespace = NamespaceName::parse(visit.required("namespace")?)?;
-    let topic = TopicName::new(Domain::Persistent, namespace, visit.required("name")?.trim())?;
+    let topic = TopicName::new(Domain::Persistent, namespace, visit.required("name")?)?;
     let invalid = |_| RestError::bad_request("The number of partitions must be a whole number.");
     match visit.field("partitions").map_or(Ok(0), str::parse::<u32>).map_err(invalid)? {
         0 => visit.call(Method::PUT, &paths::topic(&topic), None).await?,
@@ -52,13 +52,13 @@ pub(super) async fn seek(visit: &Visit<'_>) -> RestResult<Outcome> {
         _ => {
             let count = visit.metadata()?.namespaces().partitioned(&topic).map(|record| record.partitions);
             let Cursor { partition, position, index } =
-                Cursor::in_topic(visit.required("id")?.trim(), &topic, count)?;
+                Cursor::in_topic(visit.required("id")?, &topic, count)?;
             target = partition.map_or(target, |index| topic.base().partition(index));
             let batch_index = (index > 0).then_some(index);
             body = Some(
                 json!({ "ledgerId": position.ledger.0, "entryId": position.entry.0, "batchIndex": batch_index }),
             );
-            "resetcursor".to_owned()
+            "resetcursor?mustExist=true".to_owned()
         }
     };
     let path = format!("{}{}/{suffix}", paths::topic(&target), paths::subscription(&name));
@@ -90,7 +90,10 @@ pub(super) async fn redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
             let mut result = json!(total);
             result["dryRun"] = Value::from(request.dry_run);
             result["more"] = Value::from(request.from.is_some());
-            return message_pages::dead_letters(visit, Some(result)).await;
+            if request.dry_run {
+                return message_pages::dead_letters(visit, Some(result)).await;
+            }
+            return Ok(visit.show_result("dead-letters", &["topic", "key", "filter", "to"], result));
         }
     }
 }

@@ -48,7 +48,12 @@ pub(super) async fn reset(visit: &Visit<'_>) -> RestResult<Outcome> {
         .map(|local| Ok::<_, RestError>(TopicName::new(Domain::Persistent, visit.namespace()?, local)?));
     let body = json!({ "to": to, "topic": topic.transpose()?, "dryRun": visit.field("run").is_none() });
     let path = group_path(visit, visit.required("group")?)? + "/reset";
-    detail(visit, Some(visit.call(Method::POST, &path, Some(body)).await?)).await
+    let result = visit.call(Method::POST, &path, Some(body)).await?;
+    if visit.field("run").is_none() {
+        return detail(visit, Some(result)).await;
+    }
+    let counts = json!({ "skipped": result["skipped"], "repeated": result["repeated"] });
+    Ok(visit.show_result("group", &["namespace", "group"], counts))
 }
 
 pub(super) async fn delete(visit: &Visit<'_>) -> RestResult<Outcome> {

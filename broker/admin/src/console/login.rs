@@ -80,6 +80,7 @@ pub(super) async fn sign_in(
 ) -> RestResult<Outcome> {
     req.limit_unauthenticated_body();
     req.read_form(body).await?;
+    super::typed_fields::trim("login", true, &mut req.query);
     let field = |name| req.query_text(name).unwrap_or_default();
     let cookie = match field("token").trim() {
         "" => format!("basic:{}", URL_SAFE_NO_PAD.encode(format!("{}:{}", field("user"), field("password")))),

@@ -4,6 +4,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `visit` | one request: its fields, its user, and REST calls on that user's behalf |
+//! | `typed_fields`, `sent_forms` | the blanks around typed names; forms that are sent twice |
 //! | `login` | the session cookie, signing in and out |
 //! | `cluster_pages`, `topic_pages`, `actions` | the pages about the cluster and topics, and what their forms do |
 //! | `message_pages`, `publishing`, `settings_pages` | the other tabs of a topic |
@@ -25,10 +26,14 @@ mod publishing;
 mod queue_pages;
 mod render;
 mod schema_pages;
+mod sent_forms;
 mod settings_pages;
 mod tenant_pages;
 mod topic_pages;
+mod typed_fields;
 mod visit;
+
+pub(crate) use sent_forms::SentForms;
 
 use crate::origin;
 use crate::request::Request;
@@ -40,6 +45,7 @@ use axum::http::{Method, StatusCode};
 use axum::routing::{any, get};
 use geminga_common::error::Code;
 use geminga_common::http::ConnectionInfo;
+use geminga_common::tasks::OnFailure;
 use inventory_pages::{EXCHANGES, FUNCTIONS, QUEUES, RETAINED, SESSIONS};
 use render::Outcome;
 use serde_json::json;
@@ -63,8 +69,26 @@ async fn handle(
     Extension(connection): Extension<Arc<ConnectionInfo>>,
     request: axum::extract::Request,
 ) -> HttpResponse {
+    if request.method() != Method::POST {
+        return respond(dispatcher, connection, request).await;
+    }
+    // A second click closes the connection of the first, which must not stop its action half way.
+    let (sender, response) = tokio::sync::oneshot::channel();
+    let core = dispatcher.core.clone();
+    core.tasks().spawn("console form", OnFailure::Log, async move {
+        let _browser_has_left = sender.send(respond(dispatcher, connection, request).await);
+    });
+    let stopping = || RestError::new(StatusCode::SERVICE_UNAVAILABLE, "The server is stopping.");
+    response.await.unwrap_or_else(|_| render::respond(Err(stopping()), json!({})))
+}
+
+async fn respond(
+    dispatcher: Arc<Dispatcher>,
+    connection: Arc<ConnectionInfo>,
+    request: axum::extract::Request,
+) -> HttpResponse {
     let mut frame = json!({});
-    let outcome = serve(&dispatcher, connection, request, &mut frame).await;
+    let outcome = Box::pin(serve(&dispatcher, connection, request, &mut frame)).await;
     render::respond(outcome, frame)
 }
 
@@ -100,9 +124,14 @@ async fn serve(
     if is_post {
         req.read_form(body).await?;
     }
+    typed_fields::trim(&page, is_post, &mut req.query);
     let visit = &Visit { dispatcher, connection, session, req };
     *frame = visit.frame().await;
-    if is_post { Box::pin(act(visit, &page)).await } else { Box::pin(show(visit, &page)).await }
+    if is_post {
+        sent_forms::once(visit, &page, Box::pin(act(visit, &page))).await
+    } else {
+        Box::pin(show(visit, &page)).await
+    }
 }
 
 fn no_such_page() -> RestResult<Outcome> {
@@ -127,16 +156,16 @@ async fn show(visit: &Visit<'_>, page: &str) -> RestResult<Outcome> {
         "topic" => topic_pages::detail(visit).await,
         "messages" => message_pages::messages(visit).await,
         "publish" => publishing::form(visit).await,
-        "dead-letters" => message_pages::dead_letters(visit, None).await,
+        "dead-letters" => message_pages::dead_letters(visit, visit.result()).await,
         "schemas" => schema_pages::list(visit).await,
         "schema" => schema_pages::detail(visit, None).await,
         "groups" => group_pages::list(visit).await,
-        "group" => group_pages::detail(visit, None).await,
+        "group" => group_pages::detail(visit, visit.result()).await,
         "sessions" => inventory_pages::list(visit, &SESSIONS).await,
         "session" => inventory_pages::session(visit).await,
         "retained" => inventory_pages::list(visit, &RETAINED).await,
         "queues" => inventory_pages::list(visit, &QUEUES).await,
-        "queue" => queue_pages::queue(visit, None).await,
+        "queue" => queue_pages::queue(visit, visit.result()).await,
         "exchanges" => inventory_pages::list(visit, &EXCHANGES).await,
         "exchange" => queue_pages::exchange(visit).await,
         "functions" => inventory_pages::list(visit, &FUNCTIONS).await,

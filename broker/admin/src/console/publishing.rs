@@ -56,7 +56,8 @@ pub(super) async fn form(visit: &Visit<'_>) -> RestResult<Outcome> {
 pub(super) async fn publish(visit: &Visit<'_>) -> RestResult<Outcome> {
     let topic = visit.topic()?;
     let lines = visit.field("properties").unwrap_or_default().lines().filter(|line| !line.trim().is_empty());
-    let pairs: Option<BTreeMap<_, _>> = lines.map(|line| line.split_once('=')).collect();
+    let pairs: Option<BTreeMap<_, _>> =
+        lines.map(|line| line.split_once('=').map(|(name, value)| (name.trim(), value))).collect();
     let properties =
         pairs.ok_or_else(|| RestError::bad_request("Write each property on its own line, as name=value."))?;
     // Browsers send the line breaks of a text area as CRLF.

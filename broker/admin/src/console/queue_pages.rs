@@ -116,5 +116,8 @@ pub(super) async fn purge_or_redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
     };
     let result =
         visit.call(Method::POST, &QUEUES.item(visit, operation, visit.required("name")?)?, body).await?;
-    queue(visit, Some(result)).await
+    if visit.field("run").is_none() {
+        return queue(visit, Some(result)).await;
+    }
+    Ok(visit.show_result("queue", &["namespace", "name", "run"], result))
 }

@@ -1,5 +1,6 @@
 //! Turns the outcome of a console request into a response. Templates escape every value for HTML.
 
+use super::sent_forms;
 use crate::human;
 use crate::response::{HttpResponse, RestResult, empty_response, with_type};
 use axum::http::{HeaderValue, StatusCode, header};
@@ -34,11 +35,13 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     templates
         .add_filter("time", |ms: u64| iso_utc(ms).replace('T', " ").chars().take(19).collect::<String>());
     templates.add_filter("url", |text: Option<String>| percent_encode(&text.unwrap_or_default()));
+    templates.add_function("once", || minijinja::Value::from_safe_string(sent_forms::field()));
     let sources = files![
         "base.html",
         "parts.html",
         "login.html",
         "error.html",
+        "confirm.html",
         "overview.html",
         "tenants.html",
         "tenant.html",

@@ -155,7 +155,7 @@ pub(super) async fn detail(visit: &Visit<'_>, conflicts: Option<Vec<String>>) ->
 /// Adds a version, or only checks it.
 pub(super) async fn upload(visit: &Visit<'_>) -> RestResult<Outcome> {
     let schema = Schema::of(visit)?;
-    let kind = visit.required("type")?.trim().to_uppercase();
+    let kind = visit.required("type")?.to_uppercase();
     // Browsers send the line breaks of a text area as CRLF.
     let definition = visit.field("definition").unwrap_or_default().replace("\r\n", "\n");
     let body = match schema.is_subject {

@@ -4,15 +4,16 @@ use super::actions::done;
 use super::render::Outcome;
 use super::topic_pages::heading;
 use super::visit::Visit;
-use crate::paths;
 use crate::resources::has_initial_value;
 use crate::response::{RestError, RestResult};
+use crate::{human, paths};
 use axum::http::{Method, StatusCode};
-use geminga_api::policies::{POLICIES, Policy, Removal};
+use geminga_api::policies::{POLICIES, Policy, PolicyLoss, Removal};
 use geminga_broker_catalog::TableRecords;
 use geminga_broker_catalog::kafka_configs::COPIED_RETENTION;
 use geminga_common::names::{NamespaceName, TopicName};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// `owner` is the path of a topic or a namespace, and `path` the last segment of the policy's own.
 async fn read(
@@ -130,8 +131,51 @@ pub(super) async fn change(visit: &Visit<'_>) -> RestResult<Outcome> {
         (_, Removal::SetNull) => (setter, Some(Value::Null)),
         (_, Removal::Never) => return Err(invalid("every namespace has this policy".to_owned())),
     };
+    if visit.field("confirmed").is_none()
+        && let Some(loss) = loss(visit, &owner, policy, body.as_ref()).await?
+    {
+        return Ok(question(visit, policy, body.as_ref(), &loss));
+    }
     visit.call(method, &target, body).await?;
     Ok(topic.map_or_else(|| visit.done("namespace", &[], "saved"), |topic| done("settings", &topic, "saved")))
+}
+
+/// The messages that a change would drop, in words. `None` if there are none.
+async fn loss(
+    visit: &Visit<'_>,
+    owner: &str,
+    policy: &Policy,
+    value: Option<&Value>,
+) -> RestResult<Option<String>> {
+    if !policy.may_drop_messages() {
+        return Ok(None);
+    }
+    let value = value.map(Value::to_string);
+    let query = paths::query([("policy", Some(policy.name)), ("value", value.as_deref())]);
+    Ok(match visit.read(&format!("{owner}/policyLoss{query}")).await {
+        Ok(PolicyLoss { messages: 0, exact: true }) => None,
+        Ok(PolicyLoss { messages, exact: true }) => Some(human::count(messages, "message")),
+        Ok(PolicyLoss { messages, exact: false }) => {
+            Some(format!("at least {}", human::count(messages, "message")))
+        }
+        Err(error) if error.status.is_server_error() => {
+            Some(format!("an unknown number of messages ({})", error.reason))
+        }
+        Err(error) => return Err(error),
+    })
+}
+
+/// The page that sends the same form again if the user agrees.
+fn question(visit: &Visit<'_>, policy: &Policy, value: Option<&Value>, loss: &str) -> Outcome {
+    let owner = visit.field("topic").or(visit.field("namespace")).unwrap_or_default();
+    let action = match value.filter(|value| !value.is_null()) {
+        Some(value) => format!("set {} of {owner} to {}", policy.name, policy.format(value)),
+        None => format!("remove {} from {owner}", policy.name),
+    };
+    let names = ["namespace", "topic", "policy", "value", "remove"];
+    let fields: BTreeMap<_, _> =
+        names.into_iter().filter_map(|name| Some((name, visit.field(name)?))).collect();
+    Outcome::Page("confirm", json!({ "action": action, "loss": loss, "fields": fields }))
 }
 
 pub(super) async fn delete_topic(visit: &Visit<'_>) -> RestResult<Outcome> {

@@ -102,7 +102,7 @@ pub(super) async fn set_quota(visit: &Visit<'_>) -> RestResult<Outcome> {
 }
 
 pub(super) async fn create_namespace(visit: &Visit<'_>) -> RestResult<Outcome> {
-    let namespace = NamespaceName::new(visit.tenant()?, visit.required("name")?.trim())?;
+    let namespace = NamespaceName::new(visit.tenant()?, visit.required("name")?)?;
     visit.call(Method::PUT, &paths::namespace(&namespace), None).await?;
     Ok(visit.done("tenant", &["tenant"], "namespace"))
 }

@@ -20,6 +20,8 @@ use std::sync::Arc;
 
 /// The rows of a paged table.
 pub(super) const PAGE_ROWS: usize = 50;
+/// The most destinations or reasons that the result of an action lists.
+const RESULT_COUNTS_MAX: usize = 10;
 
 pub(super) struct Visit<'a> {
     pub(super) dispatcher: &'a Dispatcher,
@@ -51,13 +53,36 @@ impl Visit<'_> {
     pub(super) fn number<T: std::str::FromStr>(&self, name: &str) -> RestResult<Option<T>> {
         let invalid =
             |_| RestError::invalid(format_args!("the field \"{name}\" is not a valid whole number"));
-        self.field(name).map(|text| text.trim().parse().map_err(invalid)).transpose()
+        self.field(name).map(|text| text.parse().map_err(invalid)).transpose()
     }
 
     /// Shows a page with one of the notices in `base.html`. It keeps the namespace, and the fields in `kept`.
     pub(super) fn done(&self, page: &str, kept: &[&str], notice: &str) -> Outcome {
         let fields = kept.iter().chain(&["namespace"]).map(|name| (*name, self.field(name)));
         Outcome::redirect(format!("/console/{page}{}", paths::query(fields.chain([("done", Some(notice))]))))
+    }
+
+    /// Shows a page with the counts of an action, so that reloading it does not repeat the action.
+    pub(super) fn show_result(&self, page: &str, kept: &[&str], mut result: Value) -> Outcome {
+        // Browsers and proxies limit the length of an address.
+        for counts in result.as_object_mut().into_iter().flat_map(|fields| fields.values_mut()) {
+            if let Some(counts) = counts.as_object_mut().filter(|counts| counts.len() > RESULT_COUNTS_MAX) {
+                let others: Vec<_> = counts.keys().skip(RESULT_COUNTS_MAX).cloned().collect();
+                let sum: u64 = others.iter().filter_map(|name| counts.remove(name)?.as_u64()).sum();
+                counts.insert(format!("{} others", others.len()), sum.into());
+            }
+        }
+        let result = result.to_string();
+        let fields = kept.iter().map(|name| (*name, self.field(name)));
+        Outcome::redirect(format!(
+            "/console/{page}{}",
+            paths::query(fields.chain([("result", Some(&*result))]))
+        ))
+    }
+
+    /// The counts that [`Self::show_result`] has put into the address.
+    pub(super) fn result(&self) -> Option<Value> {
+        serde_json::from_str(self.field("result")?).ok().filter(Value::is_object)
     }
 
     /// The tenants that the user administers.
@@ -79,7 +104,7 @@ impl Visit<'_> {
     }
 
     pub(super) fn tenant(&self) -> RestResult<TenantName> {
-        Ok(TenantName::parse(self.required("tenant")?.trim())?)
+        Ok(TenantName::parse(self.required("tenant")?)?)
     }
 
     pub(super) fn topic(&self) -> RestResult<TopicName> {

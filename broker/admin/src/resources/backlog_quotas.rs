@@ -83,6 +83,7 @@ async fn change_namespace(
     quota: Option<BacklogQuota>,
 ) -> RestResult {
     let change = |policies: &mut Policies| {
+        rest.audit_values(policies.backlog_quota_map.get(&kind), quota.as_ref());
         if let Some(quota) = &quota {
             check_retention(quota, policies.retention_policies)?;
             policies.backlog_quota_map.insert(kind, quota.clone());
@@ -124,6 +125,7 @@ async fn change_topic(
 ) -> RestResult {
     let policies = rest.namespaces.live_policies(topic.namespace())?;
     let change = |record: &mut TopicRecord| {
+        rest.audit_values(record.policies.backlog_quotas.get(&kind), quota.as_ref());
         match &quota {
             Some(quota) => {
                 let of_namespace = policies.retention_policies;

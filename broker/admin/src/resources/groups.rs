@@ -47,7 +47,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(super) fn unavailable(error: TopicError) -> ApiError {
+pub(crate) fn unavailable(error: TopicError) -> ApiError {
     match error {
         TopicError::NotReady => ApiError::Moving("a group coordinator is unavailable; try again".to_owned()),
         error => ApiError::Unavailable(format!("cannot load consumer groups: {error}")),

@@ -11,6 +11,7 @@ use crate::state::Rest;
 use geminga_api::MessageCount;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_topic::BacklogRange;
+use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::TopicName;
 
@@ -20,6 +21,8 @@ const TIME: Query =
 const LEDGER: Query = Query::new("beforeLedger", QueryKind::Integer, "Stop at a message of this ledger.");
 const ENTRY: Query = Query::new("beforeEntry", QueryKind::Integer, "The entry of that message; default 0.");
 const INDEX: Query = Query::new("beforeIndex", QueryKind::Integer, "Its index in the batch; default 0.");
+pub(super) const MUST_EXIST: Query =
+    Query::flag("mustExist", "Refuse the id of a message that the topic does not have (Geminga extension).");
 const PER_PARTITION: &str = "Messages are counted per partition; name one as TOPIC-partition-N";
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -33,7 +36,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .doc("Count the stored messages (Geminga extension)"),
         Route::new(GET, backlog, Permission::Topic(TopicOperation::Consume), unacked)
-            .query(&[ENTRIES, TIME, LEDGER, ENTRY, INDEX])
+            .query(&[ENTRIES, TIME, LEDGER, ENTRY, INDEX, MUST_EXIST])
             .doc("Count the unacknowledged messages (Geminga extension)"),
     ]
 }
@@ -57,7 +60,11 @@ async fn unacked(
             Some((Position::new(at.ledger.unwrap_or(LedgerId(0)), at.entry.unwrap_or(EntryId(0))), 0))
         }
         (None, Some(ledger), entry, index) => {
-            Some((Position::new(LedgerId(ledger), EntryId(entry.unwrap_or(0))), index.unwrap_or(0)))
+            let at = Position::new(LedgerId(ledger), EntryId(entry.unwrap_or(0)));
+            if req.flag(MUST_EXIST) {
+                require_message(rest, topic, at, index.unwrap_or(0)).await?;
+            }
+            Some((at, index.unwrap_or(0)))
         }
         _ => {
             return Err(RestError::bad_request(
@@ -67,6 +74,24 @@ async fn unacked(
     };
     let range = BacklogRange { before, entries: number(req, ENTRIES)? };
     Ok(Json(found(rest, topic, name, rest.backend.count_messages(topic, Some((name, range))).await)?))
+}
+
+/// A seek to a mistyped id would otherwise go to the next message or to the end, and drop the backlog before it.
+pub(super) async fn require_message(
+    rest: &Rest,
+    topic: &TopicName,
+    at: Position,
+    index: u32,
+) -> RestResult<()> {
+    let entry = or_unused(rest, topic, rest.backend.entry(topic, at).await, || None)?;
+    if entry.is_some_and(|read| index < read.entry.header.messages.max(1)) {
+        return Ok(());
+    }
+    let id = if index == 0 { at.to_string() } else { format!("{at} with the index {index}") };
+    Err(RestError::precondition(format!(
+        "{}: {topic} has no message {id}. Use an id that browsing the topic shows",
+        Code::INVALID_POSITION
+    )))
 }
 
 fn number<T: std::str::FromStr>(req: &Request, parameter: Query) -> RestResult<Option<T>> {

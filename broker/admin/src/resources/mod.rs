@@ -39,6 +39,7 @@ pub(super) mod partitions;
 pub(super) mod permissions;
 pub(super) mod policies;
 mod policy_checks;
+pub(super) mod policy_loss;
 mod policy_table;
 pub(super) mod produce;
 mod produce_encoding;
@@ -66,6 +67,7 @@ pub(super) mod users;
 pub(super) mod websocket;
 
 pub(crate) use applied_policies::has_initial_value;
+pub(crate) use groups::unavailable as groups_unavailable;
 
 use crate::state::require_level;
 use schemars::JsonSchema;

@@ -3,13 +3,15 @@
 use super::bundles::{Scope, persistent_topics};
 use super::namespace_path;
 use crate::api::ApiError;
+use crate::deletion::delete_subscription;
 use crate::fan_out::{FanOut, each};
 use crate::request::Request;
 use crate::response::{NoContent, RestResult};
 use crate::route::{POST, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{NamespaceOperation, Permission};
-use geminga_common::names::SubscriptionName;
+use geminga_broker_catalog::is_listed;
+use geminga_common::names::{SubscriptionName, TopicName};
 
 pub(crate) fn routes() -> Vec<Route> {
     use NamespaceOperation::{ClearBacklog, Unsubscribe};
@@ -31,6 +33,11 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
+/// Leaves out the broker's own topics, whose backlogs are delayed and undecided messages.
+async fn listed_topics(rest: &Rest, scope: &Scope) -> RestResult<Vec<TopicName>> {
+    Ok(persistent_topics(rest, scope).await?.into_iter().filter(is_listed).collect())
+}
+
 /// A topic that is unused, was just deleted or lacks the subscription has nothing to change.
 fn ignore_missing<T: Default>(answer: Result<T, ApiError>) -> RestResult<T> {
     match answer {
@@ -44,7 +51,7 @@ fn ignore_missing<T: Default>(answer: Result<T, ApiError>) -> RestResult<T> {
 async fn clear(rest: &Rest, req: &Request, scope: &Scope) -> RestResult {
     let only = &req.has_param("subscription").then(|| req.subscription()).transpose()?;
     let owners = FanOut::new(rest);
-    each(persistent_topics(rest, scope).await?, |topic| async move {
+    each(listed_topics(rest, scope).await?, |topic| async move {
         let names = ignore_missing(owners.subscriptions(&topic).await)?;
         for name in names.iter().filter_map(|text| SubscriptionName::parse(text).ok()) {
             if only.as_ref().is_none_or(|only| *only == name) {
@@ -59,9 +66,6 @@ async fn clear(rest: &Rest, req: &Request, scope: &Scope) -> RestResult {
 
 async fn unsubscribe(rest: &Rest, req: &Request, scope: &Scope) -> RestResult {
     let name = &req.subscription()?;
-    each(persistent_topics(rest, scope).await?, |topic| async move {
-        ignore_missing(FanOut::new(rest).delete_subscription(&topic, name, false).await)
-    })
-    .await?;
+    delete_subscription(rest, listed_topics(rest, scope).await?, name, false).await?;
     Ok(NoContent)
 }

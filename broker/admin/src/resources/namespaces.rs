@@ -2,6 +2,7 @@
 
 use super::namespace_path;
 use super::{policies, replication};
+use crate::deletion::delete_all;
 use crate::extract::policies_of;
 use crate::query::{Query, QueryKind};
 use crate::record_schemas::Stored;
@@ -10,7 +11,7 @@ use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{ALL_POLICIES, NamespaceOperation, Permission, PolicyOperation};
-use geminga_broker_catalog::{BundlesData, DomainMode, NamespaceError, Policies, is_listed};
+use geminga_broker_catalog::{BundlesData, DeletionScope, DomainMode, NamespaceError, Policies, is_listed};
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -18,7 +19,14 @@ use std::collections::BTreeSet;
 /// Maximum number of bundles in a new namespace, as in Pulsar.
 const BUNDLES_MAX: i32 = 128;
 
-const FORCE: Query = Query::flag("force", "Forced deletion is refused with 405.");
+pub(super) const FORCE: Query = Query::flag(
+    "force",
+    "With `recursive`, disconnect clients instead of failing. Alone, it is refused with 405.",
+);
+pub(super) const RECURSIVE: Query = Query::flag(
+    "recursive",
+    "Also delete everything in it, or nothing if a topic refuses (Geminga extension).",
+);
 const INCLUDE_SYSTEM_TOPIC: Query = Query::flag("includeSystemTopic", "Also list `__rocketmq-half`.");
 const MODE: Query = Query::new(
     "mode",
@@ -39,7 +47,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(PUT, at(""), TenantAdmin, create)
             .optional_body::<Stored<Policies>>()
             .doc("Create a namespace"),
-        Route::new(DELETE, at(""), TenantAdmin, delete).query(&[FORCE]).doc("Delete an empty namespace"),
+        Route::new(DELETE, at(""), TenantAdmin, delete).query(&[FORCE, RECURSIVE]).doc("Delete a namespace"),
         Route::other_methods::<NamespaceName>(at(""), TenantAdmin),
         Route::new(GET, at("/topics"), Namespace(NamespaceOperation::GetTopics), list_topics)
             .query(&[MODE, INCLUDE_SYSTEM_TOPIC])
@@ -73,12 +81,17 @@ async fn get(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Json<
     policies.auth_policies = policies.auth_policies.with_acls(name, &rest.namespaces.acls().of(name));
     (policies.incarnation, policies.acls, policies.client_quotas) = Default::default();
     policies.bounds_sessions = false;
+    policies.deletion_decided = false;
     policies.is_allow_auto_update_schema.get_or_insert(rest.namespaces.settings().get().schema_auto_update);
     replication::rename_clusters(&mut policies, |name| rest.namespaces.clusters().names().to_public(name));
     Ok(Json(Stored(policies)))
 }
 
 async fn delete(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
+    if req.flag(RECURSIVE) {
+        delete_all(rest, DeletionScope::Namespace(name), req.flag(FORCE)).await?;
+        return Ok(NoContent);
+    }
     if req.flag(FORCE) {
         return Err(RestError::not_allowed("Broker doesn't allow forced deletion of namespaces"));
     }
@@ -124,6 +137,7 @@ async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult 
                 ));
             }
             policies.deleted = false;
+            policies.deletion_decided = false;
             policies
         }
     };

@@ -4,6 +4,7 @@ use super::properties::check_topic_properties;
 use super::topics::{DELETE_SCHEMA, FORCE, or_unused, partitions, partitions_of};
 use super::{Properties, topic_path};
 use crate::api::ApiError;
+use crate::deletion::delete_all;
 use crate::extract::KnownNamespace;
 use crate::fan_out::{FanOut, each};
 use crate::maps::JsonMap;
@@ -17,7 +18,7 @@ use axum::http::StatusCode;
 use geminga_api::{MessageId, PartitionedTopicMetadata};
 use geminga_broker_auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
 use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, GROWING_PROPERTY};
-use geminga_broker_catalog::{self as catalog, NamespaceError, lenient_json};
+use geminga_broker_catalog::{self as catalog, DeletionScope, NamespaceError, lenient_json};
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -64,6 +65,7 @@ async fn list(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestRes
 async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let wanted = req.integer()?;
     let no_topic = || RestError::conflict(format!("Topic {topic} is not the partitioned topic."));
+    rest.namespaces.catch_up(topic).await;
     rest.namespaces.live_policies(topic.namespace())?;
     let current = partitions_of(rest, topic).ok_or_else(no_topic)?;
     let wanted = u32::try_from(wanted).unwrap_or(0);
@@ -213,55 +215,20 @@ pub(super) async fn create_with(
     Ok(NoContent)
 }
 
-/// Deletes a partitioned topic: the partitions first and the metadata last, so that an interrupted deletion
-/// can be repeated. The topic is marked as deleted beforehand; otherwise a reconnecting producer would
-/// recreate a partition.
+/// Deletes all partitions of a topic, or none.
 pub(super) async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
-    let deletion = match rest.namespaces.begin_deletion(topic).await {
-        Ok(deletion) => deletion,
-        Err(NamespaceError::NotPartitioned(_)) => {
-            rest.namespaces.live_policies(topic.namespace())?;
-            if rest.namespaces.topic_stored(topic).await? {
-                return Err(RestError::conflict(format!(
-                    "{topic} is a non-partitioned topic. Instead of calling delete-partitioned-topic please call delete."
-                )));
-            }
-            return Err(RestError::not_found(format!("Topic {topic} not found.")));
+    rest.namespaces.catch_up(topic).await;
+    if partitions_of(rest, topic).is_none() {
+        rest.namespaces.live_policies(topic.namespace())?;
+        if rest.namespaces.topic_stored(topic).await? {
+            return Err(RestError::conflict(format!(
+                "{topic} is a non-partitioned topic. Instead of calling delete-partitioned-topic please call delete."
+            )));
         }
-        Err(error) => return Err(error.into()),
-    };
-    if let Err(error) =
-        delete_partitions(rest, partitions(topic, 0..deletion.partitions), req.flag(FORCE)).await
-    {
-        if let Err(error) = rest.namespaces.abandon_deletion(topic, deletion).await {
-            tracing::warn!(
-                %topic, %error,
-                "deletion failed and the topic is still marked as deleted. Delete it again."
-            );
-        }
-        return Err(error);
+        return Err(RestError::not_found(format!("Topic {topic} not found.")));
     }
-    match rest.namespaces.delete_partitioned(topic, deletion).await {
-        // Another request finished the same deletion.
-        Err(NamespaceError::NotPartitioned(_)) | Ok(()) => {}
-        Err(error) => return Err(error.into()),
-    }
-    rest.namespaces.incarnations().finish_deletion(topic).await?;
+    delete_all(rest, DeletionScope::Partitioned(topic), req.flag(FORCE)).await?;
     Ok(NoContent)
-}
-
-async fn delete_partitions(rest: &Rest, partitions: Vec<TopicName>, force: bool) -> RestResult<()> {
-    let delete = |partition| async move {
-        or_unused(rest, &partition, FanOut::new(rest).delete_topic(&partition, force).await, || ())
-    };
-    if force {
-        return each(partitions, delete).await.map(drop);
-    }
-    // One at a time, so that no further partition is deleted after one with clients has refused.
-    for partition in partitions {
-        delete(partition).await?;
-    }
-    Ok(())
 }
 
 /// Pulsar's "create missed partitions" call. It only checks that the topic exists, because partitions are

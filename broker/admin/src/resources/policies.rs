@@ -128,6 +128,32 @@ fn with_field<T: Serialize + DeserializeOwned>(
     Ok(changed)
 }
 
+/// A namespace's policies with one of them set or removed.
+pub(super) fn with_namespace_field(
+    policies: &Policies,
+    row: &Row,
+    value: Option<Value>,
+) -> Result<Policies, serde_json::Error> {
+    let mut changed = with_field(policies, row.field, value)?;
+    sync_offload_fields(&mut changed, row.field);
+    Ok(changed)
+}
+
+/// Sets or removes one policy in a topic's record.
+pub(super) fn change_topic_field(
+    record: &mut TopicRecord,
+    row: &Row,
+    value: Option<Value>,
+) -> Result<(), serde_json::Error> {
+    record.policies = with_field(&record.policies, row.field, value)?;
+    match row.field {
+        "retention" => kafka_configs::retention_replaced(record),
+        "compaction_threshold" => kafka_configs::threshold_replaced(record),
+        _ => {}
+    }
+    Ok(())
+}
+
 /// Returns the field names of a submitted policy if none of them is known, so that it can be refused.
 ///
 /// Pulsar ignores unknown fields so that newer tools work. But a policy with only misspelt fields would be
@@ -262,10 +288,10 @@ async fn set_field(rest: &Rest, name: &NamespaceName, row: &'static Row, value: 
     }
     let mut invalid = None;
     let outcome = rest.namespaces.update_policies(name, |policies| {
-        match with_field(policies, row.field, value.clone()) {
+        match with_namespace_field(policies, row, value.clone()) {
             Ok(changed) => {
+                rest.audit_values(object(policies).get(row.field), object(&changed).get(row.field));
                 *policies = changed;
-                sync_offload_fields(policies, row.field);
             }
             Err(error) => {
                 invalid = Some(error.to_string());
@@ -351,18 +377,12 @@ async fn set_topic_field(
     }
     let mut invalid = None;
     let outcome = rest.namespaces.update_topic_record(topic, |record| {
-        match with_field::<TopicPolicies>(&record.policies, row.field, value.clone()) {
-            Ok(changed) => record.policies = changed,
-            Err(error) => {
-                invalid = Some(error.to_string());
-                return Err(NamespaceError::Refused("invalid policy value"));
-            }
+        let old = object(&record.policies).remove(row.field);
+        if let Err(error) = change_topic_field(record, row, value.clone()) {
+            invalid = Some(error.to_string());
+            return Err(NamespaceError::Refused("invalid policy value"));
         }
-        match row.field {
-            "retention" => kafka_configs::retention_replaced(record),
-            "compaction_threshold" => kafka_configs::threshold_replaced(record),
-            _ => {}
-        }
+        rest.audit_values(old.as_ref(), object(&record.policies).get(row.field));
         Ok(())
     });
     let outcome = outcome.await;
@@ -375,6 +395,7 @@ async fn set_topic_field(
 
 async fn clear_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult {
     let clear = |record: &mut TopicRecord| {
+        rest.audit_values(Some(&record.policies), None);
         record.policies = TopicPolicies::default();
         Ok(())
     };

@@ -1,7 +1,10 @@
 //! Schemas of topics.
 
 use super::namespace_path;
+use super::topics::{partitions, partitions_of};
+use crate::api::{ApiError, StatsOptions};
 use crate::extract::KnownNamespace;
+use crate::fan_out::{FanOut, each};
 use crate::query::Query;
 use crate::record_schemas::Stored;
 use crate::request::{Request, number};
@@ -104,13 +107,30 @@ async fn metadata(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Jso
     Ok(Json(SchemaMetadata { info: *index.last().ok_or(SchemaError::NotFound)?, index }))
 }
 
+async fn has_messages(rest: &Rest, topic: &TopicName) -> RestResult<bool> {
+    let all =
+        partitions_of(rest, topic).map_or_else(|| vec![topic.clone()], |count| partitions(topic, 0..count));
+    let stored = each(all, |partition| async move {
+        match FanOut::new(rest).topic_stats(&partition, StatsOptions::default()).await {
+            Err(ApiError::TopicNotFound(_)) => Ok(false),
+            stats => Ok(stats?.storage_size > 0),
+        }
+    });
+    Ok(stored.await?.contains(&true))
+}
+
 async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<VersionNumber>> {
     if req.flag(FORCE) {
         if TableRecords(&rest.namespaces).policy(&topic.base()).is_some_and(|it| it.enabled) {
             let reason = "the versions would start again at 0, and the table would decode waiting messages with the wrong schema";
             return Err(RestError::conflict(format!("{}: {reason}. Delete without force", Code::CONFLICT)));
         }
-        rest.schemas.purge(topic).await?;
+        // Stored messages name their schema by its version, so a later schema must not get the same number.
+        if has_messages(rest, &topic.base()).await? {
+            rest.schemas.delete(topic).await?;
+        } else {
+            rest.schemas.purge(topic).await?;
+        }
         return Ok(Json(VersionNumber { version: -1 }));
     }
     Ok(Json(version_number(rest.schemas.delete(topic).await?)))

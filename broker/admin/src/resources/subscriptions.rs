@@ -1,8 +1,12 @@
 //! Subscriptions of a topic, or of all partitions of a partitioned topic.
 
-use super::topics::{FORCE, each_target, is_partition, or_unused, partitions_of, refuse_partitioned};
+use super::message_counts::{MUST_EXIST, require_message};
+use super::topics::{
+    FORCE, each_target, is_partition, or_unused, partitions, partitions_of, refuse_partitioned,
+};
 use super::{Properties, topic_path};
 use crate::api::{ApiError, StatsOptions, Target};
+use crate::deletion::delete_subscription;
 use crate::extract::{Extract, LiveTopic};
 use crate::fan_out::FanOut;
 use crate::maps::{CollectMap as _, JsonMap};
@@ -16,6 +20,7 @@ use crate::state::Rest;
 use futures::future::BoxFuture;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_catalog::{NamespaceError, lenient_json};
+use geminga_broker_topic::UNCLAIMED_SUBSCRIPTION;
 use geminga_common::names::{SubscriptionName, TopicName};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -55,6 +60,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(POST, at("/resetcursor/{timestamp}"), Topic(ResetCursor), reset_to_time)
             .doc("Move the cursor to a publish time"),
         Route::new(POST, at("/resetcursor"), Topic(ResetCursor), reset_to_position)
+            .query(&[MUST_EXIST])
             .body::<PositionBody>()
             .doc("Move the cursor to a position"),
         Route::new(GET, at("/position/{position}"), Topic(PeekMessages), peek)
@@ -202,12 +208,18 @@ pub(super) async fn create_at(
     Ok(created.await?.contains(&true))
 }
 
-pub(super) async fn delete(rest: &Rest, req: &Request, subscription: &Subscription) -> RestResult {
-    where_subscribed(rest, subscription, |owners, target| async move {
-        owners.delete_subscription(&target, &subscription.name, req.flag(FORCE)).await
-    })
-    .await?;
-    Ok(NoContent)
+pub(super) async fn delete(
+    rest: &Rest,
+    req: &Request,
+    Subscription { topic, name }: &Subscription,
+) -> RestResult {
+    let force = req.flag(FORCE);
+    let Some(count) = partitions_of(rest, topic) else {
+        found(rest, topic, name, rest.backend.delete_subscription(topic, name, force).await)?;
+        return Ok(NoContent);
+    };
+    let is_deleted = delete_subscription(rest, partitions(topic, 0..count), name, force).await?;
+    if is_deleted { Ok(NoContent) } else { Err(missing(topic, name)) }
 }
 
 async fn is_replicated(
@@ -275,6 +287,9 @@ async fn reset_to_position(
 ) -> RestResult {
     refuse_partitioned(rest, topic, "Reset-cursor at position is not allowed for partitioned-topic")?;
     let to = PositionBody::required(req)?.start();
+    if let (true, Target::At { position, batch_index, .. }) = (req.flag(MUST_EXIST), &to) {
+        require_message(rest, topic, *position, batch_index.unwrap_or(0)).await?;
+    }
     found(rest, topic, name, rest.backend.reset_cursor(topic, name, to).await)?;
     Ok(NoContent)
 }
@@ -297,7 +312,13 @@ async fn expire(rest: &Rest, req: &Request, subscription: &Subscription) -> Rest
     let idle = where_subscribed(rest, subscription, |owners, target| async move {
         Ok((!owners.expire_by_age(&target, name, seconds).await?).then(|| not_issued(&target, name)))
     });
-    idle.await?.into_iter().flatten().next_back().map_or(Ok(NoContent), Err)
+    unless_expired(idle.await?)
+}
+
+/// Each item is the refusal of one subscription that had nothing to expire. The request is refused only if none had.
+fn unless_expired(idle: Vec<Option<RestError>>) -> RestResult {
+    let refusals: Option<Vec<_>> = idle.into_iter().collect();
+    refusals.and_then(|mut all| all.pop()).map_or(Ok(NoContent), Err)
 }
 
 fn not_issued(topic: &TopicName, name: &SubscriptionName) -> RestError {
@@ -312,15 +333,14 @@ async fn expire_all(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) ->
     let seconds = expiry_seconds(req)?;
     let idle = each_target(rest, topic, |owners, target| async move {
         let names = or_unused(rest, &target, owners.subscriptions(&target).await, Vec::new)?;
-        let mut idle = None;
+        let mut idle = Vec::new();
         for name in names.iter().filter_map(|text| SubscriptionName::parse(text).ok()) {
-            if !owners.expire_by_age(&target, &name, seconds).await? {
-                idle = Some(not_issued(&target, &name));
-            }
+            let has_expired = owners.expire_by_age(&target, &name, seconds).await?;
+            idle.push((!has_expired).then(|| not_issued(&target, &name)));
         }
         Ok(idle)
     });
-    idle.await?.into_iter().flatten().next_back().map_or(Ok(NoContent), Err)
+    unless_expired(idle.await?.into_iter().flatten().collect())
 }
 
 /// Returns the n-th entry of the backlog. A missing subscription is created at the earliest message, as in
@@ -336,6 +356,11 @@ async fn peek(
     match rest.backend.peek(topic, name, nth).await {
         Err(ApiError::SubscriptionNotFound { .. }) => {}
         Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
+        other => return message::show_in_background(rest, other?).await,
+    }
+    // A new subscription would take over the placeholder, and the first real one would miss its messages.
+    match rest.backend.peek(topic, &UNCLAIMED_SUBSCRIPTION, nth).await {
+        Err(ApiError::SubscriptionNotFound { .. } | ApiError::TopicNotFound(_)) => {}
         other => return message::show_in_background(rest, other?).await,
     }
     match rest.backend.create_subscription(topic, name, Target::Earliest, Default::default()).await {

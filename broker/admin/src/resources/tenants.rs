@@ -1,17 +1,16 @@
 //! REST routes that list, read, create, update and delete tenants.
 
+use super::namespaces::{FORCE, RECURSIVE};
 use super::replication;
-use crate::query::Query;
+use crate::deletion::delete_all;
 use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_api::tenants::TenantInfo;
 use geminga_broker_auth::Permission;
-use geminga_broker_catalog::{NamespaceError, Tenant};
+use geminga_broker_catalog::{DeletionScope, NamespaceError, Tenant};
 use geminga_common::names::TenantName;
-
-const FORCE: Query = Query::flag("force", "Forced deletion is refused with 405.");
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::SuperUser;
@@ -23,7 +22,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, one, SuperUser, get).doc("Get a tenant"),
         Route::new(PUT, one, SuperUser, create).body::<TenantInfo>().doc("Create a tenant"),
         Route::new(POST, one, SuperUser, update).body::<TenantInfo>().doc("Update a tenant"),
-        Route::new(DELETE, one, SuperUser, delete).query(&[FORCE]).doc("Delete an empty tenant"),
+        Route::new(DELETE, one, SuperUser, delete).query(&[FORCE, RECURSIVE]).doc("Delete a tenant"),
         Route::other_methods::<()>(one, SuperUser),
     ]
 }
@@ -54,10 +53,13 @@ async fn update(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult {
 }
 
 async fn delete(rest: &Rest, req: &Request, _: &()) -> RestResult {
-    if req.flag(FORCE) {
+    let tenant = req.tenant()?;
+    if req.flag(RECURSIVE) {
+        delete_all(rest, DeletionScope::Tenant(&tenant), req.flag(FORCE)).await?;
+    } else if req.flag(FORCE) {
         return Err(RestError::not_allowed("Broker doesn't allow forced deletion of tenants"));
     }
-    match rest.namespaces.delete_tenant(&req.tenant()?).await {
+    match rest.namespaces.delete_tenant(&tenant).await {
         Err(NamespaceError::TenantNotFound(_)) => Err(RestError::not_found("Tenant doesn't exist")),
         other => Ok(other.map(|()| NoContent)?),
     }

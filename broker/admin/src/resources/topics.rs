@@ -3,6 +3,7 @@
 use super::namespaces::all_topics;
 use super::{Properties, topic_path};
 use crate::api::ApiError;
+use crate::deletion::refuse_group_members;
 use crate::fan_out::{FanOut, each};
 use crate::query::Query;
 use crate::request::Request;
@@ -19,6 +20,10 @@ use std::ops::Range;
 pub(super) const FORCE: Query = Query::flag("force", "Disconnect clients instead of failing.");
 pub(super) const DELETE_SCHEMA: Query =
     Query::flag("deleteSchema", "Has no effect: as in Pulsar, the schemas are always deleted.");
+const DECIDED: Query = Query::flag(
+    "decided",
+    "For brokers: delete the topic only if the deletion of its partitioned topic or namespace is decided.",
+);
 
 pub(crate) fn routes() -> Vec<Route> {
     use NamespaceOperation::{CreateTopic, GetBundle, GetTopics};
@@ -34,8 +39,11 @@ pub(crate) fn routes() -> Vec<Route> {
             .optional_body::<Properties>()
             .doc("Create a non-partitioned topic with optional properties"),
         Route::new(DELETE, at(""), Topic(Delete), delete)
-            .query(&[FORCE, DELETE_SCHEMA])
+            .query(&[FORCE, DELETE_SCHEMA, DECIDED])
             .doc("Delete a non-partitioned topic"),
+        Route::new(GET, at("/deletionCheck"), Topic(Delete), check_deletion)
+            .query(&[FORCE])
+            .doc("Check that the owner of a topic or partition would delete it (Geminga extension)"),
         Route::other_methods::<TopicName>(at(""), Permission::Authenticated),
         Route::new(PUT, at("/unload"), Topic(Unload), unload).doc("Unload a topic"),
         Route::new(DELETE, at("/truncate"), TenantAdmin, truncate).doc("Delete all messages of a topic"),
@@ -118,11 +126,24 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     Ok(NoContent)
 }
 
+async fn check_deletion(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
+    refuse_partitioned(rest, topic, "A deletion is checked per partition; name one as TOPIC-partition-N")?;
+    rest.backend.check_deletion(topic, req.flag(FORCE)).await?;
+    Ok(NoContent)
+}
+
 async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
+    if req.flag(DECIDED) {
+        rest.backend.complete_deletion(topic).await?;
+        return Ok(NoContent);
+    }
     if partitions_of(rest, topic).is_some() {
         return Err(RestError::conflict(format!(
             "{topic} is a partitioned topic, instead of calling delete topic, please call delete-partitioned-topic."
         )));
+    }
+    if !req.flag(FORCE) && rest.namespaces.check_exists(topic).await.is_ok() {
+        refuse_group_members(rest, topic.namespace(), Some(topic)).await?;
     }
     let deleted = rest.backend.delete_topic(topic, req.flag(FORCE)).await;
     or_unused(rest, topic, deleted, || ())?;

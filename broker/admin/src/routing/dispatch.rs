@@ -18,6 +18,7 @@ use axum::extract::{Extension, State};
 use axum::http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use geminga_broker_amqp::AmqpServer;
 use geminga_broker_auth::{Permission, Resource};
+use geminga_broker_catalog::{CacheReads, NamespaceError};
 use geminga_broker_cluster::ownership::Member;
 use geminga_broker_gateway::{Core, Session};
 use geminga_broker_node::Node;
@@ -28,12 +29,16 @@ use geminga_common::http::ConnectionInfo;
 use geminga_common::log_limit::LogLimiter;
 use std::sync::{Arc, OnceLock};
 
+/// How often a request that was answered "not found" from outdated records is repeated.
+const CATCH_UPS_MAX: usize = 4;
+
 pub(crate) struct Dispatcher {
     pub(crate) core: Arc<Core>,
     pub(crate) node: Arc<Node>,
     metadata_url: Arc<str>,
     pub(crate) limiters: PortLimiters,
     pub(crate) history: History,
+    pub(crate) sent_forms: crate::console::SentForms,
     redrives: RunningRedrives,
     amqp: AmqpServer,
     function_table: Arc<FunctionTable>,
@@ -56,6 +61,7 @@ impl Dispatcher {
             metadata_url: metadata_url.into(),
             limiters,
             history: Default::default(),
+            sent_forms: Default::default(),
             redrives: Default::default(),
             amqp,
             failure_log: Default::default(),
@@ -83,6 +89,7 @@ impl Dispatcher {
             amqp: self.amqp.clone(),
             function_table: self.function_table.clone(),
             worker_client: self.worker_client.clone(),
+            changed_values: Arc::default(),
         })
     }
 }
@@ -189,7 +196,7 @@ async fn run_on_owner(
     forwards: bool,
 ) -> RestResult<HttpResponse> {
     let attempt = || async {
-        match route.handler.handle(rest, req).await {
+        match handle_with_current_records(route, rest, req).await {
             Err(RestError { redirect_to: Some(owner), .. }) if forwards => {
                 let answer = rest.forwarder.send(&owner, &rest.session, &Call::of(method, req)).await;
                 answer.map(|answer| answer.map(Body::from))
@@ -209,6 +216,25 @@ async fn run_on_owner(
         Retry::Always => true,
     };
     rest.forwarder.retry(is_retried, attempt).await
+}
+
+/// Runs the handler. The watches may not have brought another broker's change yet, so before a "not found" is final, the
+/// cached records that it rests on are read from the store.
+fn handle_with_current_records<'a>(route: &'a Route, rest: &'a Rest, req: &'a Request) -> ResponseFuture<'a> {
+    Box::pin(async move {
+        // A tenant, its namespace and its topic can each be missing in turn.
+        for _ in 0..CATCH_UPS_MAX {
+            let (result, reads) = CacheReads::of(route.handler.handle(rest, req)).await;
+            let is_not_found = matches!(&result, Err(error) if error.status == StatusCode::NOT_FOUND);
+            if !is_not_found
+                || route.streams_body
+                || !reads.catch_up(&*rest.namespaces.metadata()).await.map_err(NamespaceError::from)?
+            {
+                return result;
+            }
+        }
+        route.handler.handle(rest, req).await
+    })
 }
 
 /// Serves a request that another broker has forwarded. Returns `None` if it is malformed.
@@ -249,7 +275,7 @@ async fn dispatch_forwarded(
     {
         return Err(RestError::unavailable(Retry::Always, format!("{}: {error}", Code::CONFLICT)));
     }
-    audited(route, &rest, method, &req, route.handler.handle(&rest, &req)).await
+    audited(route, &rest, method, &req, handle_with_current_records(route, &rest, &req)).await
 }
 
 /// Runs the work of an authorized request, and records a change in the audit log.
@@ -267,6 +293,7 @@ async fn audited(
     if let Some(change) = &mut change {
         change.status =
             Some(result.as_ref().map_or_else(|error| error.status, HttpResponse::status).as_u16());
+        change.values = rest.changed_values.lock().take().filter(|_| result.is_ok());
     }
     result
 }

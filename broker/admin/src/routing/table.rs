@@ -10,8 +10,8 @@ use crate::resources::{
     backlog_quotas, bookies, broker_settings, broker_stats, brokers, browse, bundle_moves, bundles, clusters,
     compaction, delayed_messages, explain, isolation, ledger_placement, load_report, lookup, messages,
     namespace_subscriptions, namespaces, offline_backlog, offload, overview, partitions, permissions,
-    policies, properties, resource_groups, schemas, server, subscription_rates, subscriptions, tenant_quotas,
-    tenants, topic_stats, topics,
+    policies, policy_loss, properties, resource_groups, schemas, server, subscription_rates, subscriptions,
+    tenant_quotas, tenants, topic_stats, topics,
 };
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
@@ -71,6 +71,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         properties::routes(),
         backlog_quotas::routes(),
         policies::routes(),
+        policy_loss::routes(),
         // After the other namespace routes, because `{bundle}` matches any segment.
         bundle_moves::routes(),
         namespace_subscriptions::routes(),

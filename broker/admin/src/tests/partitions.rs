@@ -1,13 +1,18 @@
 //! The growth and deletion of partitioned topics, including interrupted ones.
 
 use super::fixture::{Server, server_on};
+use geminga_broker_catalog::{Defaults, DeletionScope, Deletions, Namespaces};
 use geminga_broker_node::Node;
 use geminga_broker_node::testing::{TestCluster, TestNode};
 use geminga_broker_rules::{Config, TopicError};
 use geminga_broker_topic::loading::{Deps, Plugins};
 use geminga_broker_topic::testing::Recorder;
+use geminga_common::metadata::{MetaFuture, MetadataStore, WatchEvent, WatchStream};
 use geminga_common::names::TopicName;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 fn p(path: &str) -> String {
     format!("/persistent/public/wide/{path}")
@@ -89,20 +94,20 @@ async fn partitions_are_not_recreated_while_their_topic_is_being_deleted() {
         ("GET", &p("going/partitions"), "", 200, unmarked),
     ])
     .await;
-    // An interrupted deletion leaves the mark, and can be repeated.
-    let namespaces = s.broker.admin.namespaces();
-    namespaces.begin_deletion(&topic("marked")).await.unwrap();
+    // A request completes an interrupted deletion.
+    let deletions = Deletions(s.broker.admin.namespaces());
+    deletions.decide(DeletionScope::Partitioned(&topic("marked"))).await.unwrap();
     s.table(&[
         ("POST", &p("marked/partitions"), "3", 409, "is being deleted"),
-        ("DELETE", &p("marked/partitions?force=true"), "", 204, "="),
+        ("DELETE", &p("marked/partitions"), "", 204, "="),
         ("GET", &p("marked/partitions"), "", 404, "not found"),
     ])
     .await;
-    // While the deletion waits for the first partition, a producer cannot create the second.
+    // While the deletion waits for the first partition, the second admits no producer.
     let _never_answers = s.broker.admin.add_stuck_topic(topic("stuck-partition-0"));
     let path = format!("/admin/v2{}", p("stuck/partitions"));
     let reconnect = async {
-        while !namespaces.partitioned(&topic("stuck")).unwrap().deleted {
+        while !deletions.refuses_clients(&topic("stuck-partition-1")) {
             tokio::task::yield_now().await;
         }
         produce("stuck-partition-1").await.err()
@@ -110,7 +115,45 @@ async fn partitions_are_not_recreated_while_their_topic_is_being_deleted() {
     tokio::select! {
         answer = s.ask("DELETE", &path, "", "") => panic!("{answer:?}"),
         error = tokio::time::timeout(Duration::from_secs(20), reconnect) => {
-            assert!(matches!(error, Ok(Some(TopicError::Deleting(_)))), "{error:?}");
+            assert!(matches!(error, Ok(Some(TopicError::NotReady))), "{error:?}");
         }
     }
+    s.table(&[("GET", &p("stuck/partitions"), "", 200, unmarked)]).await;
+}
+
+/// A store whose watches report nothing, as if they were far behind.
+struct SilentWatches {
+    inner: Arc<dyn MetadataStore>,
+    senders: Mutex<Vec<mpsc::Sender<WatchEvent>>>,
+}
+
+impl MetadataStore for SilentWatches {
+    geminga_common::delegate_store!(inner: get list txn leases pace);
+
+    fn watch<'a>(&'a self, _: &'a str) -> MetaFuture<'a, WatchStream> {
+        let (sender, stream) = mpsc::channel(1);
+        self.senders.lock().push(sender);
+        Box::pin(async { Ok(stream) })
+    }
+}
+
+#[tokio::test]
+async fn not_found_does_not_come_from_a_cache_that_is_behind() {
+    let cluster = TestCluster::new(1);
+    let deps = cluster.deps().await;
+    let defaults = Defaults::of_cluster(&Config::default().cluster);
+    let elsewhere = Namespaces::start(deps.metadata.clone(), defaults, &cluster.tasks).await.unwrap();
+    let metadata = Arc::new(SilentWatches { inner: deps.metadata.clone(), senders: Mutex::default() });
+    let node = Node::start(Config::default(), Deps { metadata, ..deps }, Plugins::default()).await.unwrap();
+    let s = server_on(node).await;
+    let late = TopicName::parse("late/ns/t").unwrap();
+    elsewhere.create_tenant(late.tenant(), &Default::default()).await.unwrap();
+    elsewhere.create_namespace(late.namespace(), &elsewhere.initial_policies()).await.unwrap();
+    elsewhere.create_partitioned(&late, 2, Default::default()).await.unwrap();
+    s.table(&[
+        ("POST", "/persistent/late/ns/t/messageTTL", "60", 204, "="),
+        ("GET", "/namespaces/late", "", 200, r#"=["late/ns"]"#),
+        ("POST", "/persistent/late/ns/other/messageTTL", "60", 404, "not found"),
+    ])
+    .await;
 }

@@ -57,6 +57,10 @@ pub(crate) struct Caches {
     pub(crate) namespace_deletions: watch::Sender<()>,
     pub(crate) tombstones: Arc<RecordCache<()>>,
     pub(crate) deleted: Arc<Feed<Deleted>>,
+    /// The name of the tenant, namespace or topic of each deletion that is being checked.
+    pub(crate) deletion_marks: Arc<RecordCache<String>>,
+    /// The deletions that have been decided.
+    pub(crate) decided: Arc<Feed<Deleted>>,
     pub(crate) deleted_tenants: Arc<Feed<TenantName>>,
     /// A token for the current incarnation of each namespace.
     pub(crate) lifetimes: Arc<Mutex<HashMap<NamespaceName, CancellationToken>>>,
@@ -95,6 +99,10 @@ impl Caches {
             namespace_deletions: watch::Sender::default(),
             tombstones: RecordCache::with_decoder(keys.deletions_prefix(), |_| Ok(())),
             deleted: Arc::default(),
+            deletion_marks: RecordCache::with_decoder(keys.deletion_marks_prefix(), |value| {
+                String::from_utf8(value.to_vec()).map_err(|error| error.to_string())
+            }),
+            decided: Arc::default(),
             deleted_tenants: Arc::default(),
             lifetimes: Arc::default(),
             changes: watch::Sender::new(0),
@@ -103,6 +111,7 @@ impl Caches {
         caches.acl_index.follow(keys, &caches.namespaces, &caches.acls);
         caches.observe(keys);
         caches.observe_deletions(keys);
+        caches.observe_decisions(keys);
         caches.observe_logins();
         caches.observe_tables(keys);
         let notify = || {
@@ -125,6 +134,7 @@ impl Caches {
         caches.tables.start(store, tasks, || ()).await?;
         caches.dropped_tables.start(store, tasks, || ()).await?;
         caches.tombstones.start(store, tasks, || ()).await?;
+        caches.deletion_marks.start(store, tasks, || ()).await?;
         Ok(caches)
     }
 
@@ -188,6 +198,23 @@ impl Caches {
         let version = self.logins_version.clone();
         self.revoked_tokens.observe(move |_, _, new| {
             version.fetch_add(new.is_some().into(), Ordering::Release);
+        });
+    }
+
+    fn observe_decisions(&self, cluster_keys: &Keys) {
+        let keys = cluster_keys.clone();
+        let decided = self.decided.clone();
+        self.namespaces.observe(move |key, _, new| {
+            let name =
+                new.filter(|policies| policies.deletion_decided).and_then(|_| keys.namespace_of_key(key));
+            name.map(Deleted::Namespace).inspect(|name| decided.send(name));
+        });
+        let keys = cluster_keys.clone();
+        let decided = self.decided.clone();
+        self.partitioned.observe(move |key, _, new| {
+            let name =
+                new.filter(|record| record.deletion_decided).and_then(|_| keys.partitioned_of_key(key));
+            name.map(Deleted::Topic).inspect(|name| decided.send(name));
         });
     }
 

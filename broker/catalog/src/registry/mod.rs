@@ -16,6 +16,7 @@ pub(crate) mod boundaries;
 mod caches;
 mod cas;
 pub(crate) mod cluster_records;
+pub(crate) mod deletions;
 pub(crate) mod incarnations;
 pub(crate) mod login_records;
 pub(crate) mod metadata_quota;
@@ -345,6 +346,18 @@ impl Namespaces {
         self.caches().namespaces.collect_under(&prefix, |key, _| self.keys().namespace_of_key(key))
     }
 
+    /// Like [`Self::namespaces_of`], from the metadata store.
+    ///
+    /// # Errors
+    /// Metadata errors.
+    pub async fn load_namespaces_of(
+        &self,
+        tenant: &TenantName,
+    ) -> Result<Vec<NamespaceName>, NamespaceError> {
+        self.caches().namespaces.reload(self.store(), &self.keys().namespaces_prefix(tenant)).await?;
+        Ok(self.namespaces_of(tenant))
+    }
+
     /// All namespaces, in name order.
     #[must_use]
     pub fn all_namespaces(&self) -> Vec<NamespaceName> {
@@ -492,34 +505,52 @@ impl Namespaces {
         })
     }
 
-    /// Deletes a namespace that has no topics. First marks it as deleted, then checks for topics, and then
+    /// Deletes a namespace that has no topics. It marks the namespace as deleted, checks for topics again, and then
     /// either removes the record or clears the mark.
     ///
     /// # Errors
     /// The namespace does not exist or has topics, or a metadata error. After a metadata error the mark may
     /// remain; call again to finish the deletion.
     pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), NamespaceError> {
-        self.update_policies(name, |policies| {
-            policies.deleted = true;
-            Ok(())
-        })
-        .await?;
-        if self.has_topics(name).await? {
-            self.change_policies(name, None, &mut |policies| {
-                policies.deleted = false;
+        let mark = async |is_deleted: bool| {
+            let mut change = |policies: &mut Policies| {
+                policies.deleted = is_deleted || policies.deletion_decided;
                 Ok(())
-            })
-            .await?;
-            return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
+            };
+            self.change_policies(name, None, &mut change).await
+        };
+        // Clients would take even a short mark for the end of their namespace.
+        if !self.has_topics(name).await? {
+            mark(true).await?;
+            if !self.has_topics(name).await? {
+                // A concurrent deletion may have found a topic and cleared the mark.
+                let is_removed = self.remove_namespace(name, &|policies| policies.deleted).await?;
+                return if is_removed {
+                    Ok(())
+                } else {
+                    Err(NamespaceError::NamespaceNotEmpty(name.clone()))
+                };
+            }
         }
+        mark(false).await?;
+        Err(NamespaceError::NamespaceNotEmpty(name.clone()))
+    }
+
+    /// Removes the record of an empty namespace and sweeps it, if `is_marked` accepts the record.
+    async fn remove_namespace(
+        &self,
+        name: &NamespaceName,
+        is_marked: &(dyn Fn(&Policies) -> bool + Sync),
+    ) -> Result<bool, NamespaceError> {
         let key = self.keys().namespace(name);
         let deleted = Deleted::Namespace(name.clone());
         let tombstone = self.incarnations().tombstone(&deleted);
+        let mut is_removed = false;
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
-            if !decode::<Policies>(&found.value)?.deleted {
-                // A concurrent deletion of this namespace found a topic and cleared the `deleted` flag.
-                return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
+            is_removed = is_marked(&decode(&found.value)?);
+            if !is_removed {
+                return Ok(Step::Unchanged);
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
             let affinity = Affinity::key(self.keys(), &name.to_string());
@@ -527,10 +558,13 @@ impl Namespaces {
             Ok(Step::Write(Txn { compares, ops: ops.collect() }, None))
         })
         .await?;
-        self.caches().namespaces.apply(&key, applied);
-        self.caches().notify();
-        let _maintenance_retries = tokio::time::timeout(SWEEP_WAIT, self.incarnations().sweep(deleted)).await;
-        Ok(())
+        if is_removed {
+            self.caches().namespaces.apply(&key, applied);
+            self.caches().notify();
+            let _maintenance_retries =
+                tokio::time::timeout(SWEEP_WAIT, self.incarnations().sweep(deleted)).await;
+        }
+        Ok(is_removed)
     }
 
     /// Whether the namespace has topics, including partitioned topics. Reads the metadata store, because the

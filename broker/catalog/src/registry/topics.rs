@@ -7,7 +7,6 @@
 use super::Namespaces;
 use super::cas::{self, ATTEMPTS, Step};
 use super::non_persistent::{NonPersistentRecords, existence_key};
-use super::sweep::Deleted;
 use crate::TenantLimit;
 use crate::codec::{decode, encode};
 use crate::creation::{AutoCreation, Metadata, ResolveError, check_load, resolve_metadata};
@@ -20,7 +19,7 @@ use crate::reserved::{COORDINATOR_TOPIC, COORDINATORS_DEFAULT, holds_failed_mess
 use crate::topic_policies::TopicRecord;
 use futures::future::BoxFuture;
 use geminga_common::keyed_lock::KeyedGuard;
-use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, list_all_keys};
+use geminga_common::metadata::{Compare, MetaError, Op, Txn, list_all_keys};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,15 +28,6 @@ use std::time::Duration;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Topics for failed messages may exceed a topic limit by the limit itself, and by at least this many.
 const RESERVED_TOPICS_MIN: u64 = 100;
-
-/// The deletion of a partitioned topic, in progress. Identifies the revision of the record that
-/// [`Namespaces::begin_deletion`] marked.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Deletion {
-    /// Number of partitions to delete.
-    pub partitions: u32,
-    revision: Revision,
-}
 
 impl Namespaces {
     /// The record of the partitioned topic with exactly this name.
@@ -65,7 +55,13 @@ impl Namespaces {
     /// # Errors
     /// The namespace does not exist or is being deleted, or the name conflicts with the partition count.
     pub fn check_load(&self, topic: &TopicName) -> Result<(), NamespaceError> {
-        self.live_policies(topic.namespace())?;
+        // A topic must be loaded to be deleted with its namespace. It admits no client then.
+        if self
+            .policies(topic.namespace())
+            .is_none_or(|policies| policies.deleted && !policies.deletion_decided)
+        {
+            self.live_policies(topic.namespace())?;
+        }
         Ok(check_load(topic, self.partition_count(topic))?)
     }
 
@@ -288,95 +284,6 @@ impl Namespaces {
                 Ok(if after == before { Step::Unchanged } else { Step::replace(&key, Some(&found), &after) })
             })
             .await?;
-        self.caches().partitioned.apply(&key, applied);
-        Ok(())
-    }
-
-    /// Marks a partitioned topic as being deleted, so that deleted partitions cannot be created again. Also
-    /// succeeds if the topic is already marked by an interrupted or concurrent deletion.
-    ///
-    /// # Errors
-    /// The topic is not partitioned, or a metadata error.
-    pub async fn begin_deletion(&self, topic: &TopicName) -> Result<Deletion, NamespaceError> {
-        self.set_deletion_mark(topic, true, None).await
-    }
-
-    /// Clears a partitioned topic's `deleted` flag after a failed deletion, so that the topic stays. Does
-    /// nothing if its record has changed since the deletion began.
-    ///
-    /// # Errors
-    /// Metadata errors.
-    pub async fn abandon_deletion(
-        &self,
-        topic: &TopicName,
-        deletion: Deletion,
-    ) -> Result<(), NamespaceError> {
-        match self.set_deletion_mark(topic, false, Some(deletion.revision)).await {
-            Ok(_) | Err(NamespaceError::Conflict | NamespaceError::NotPartitioned(_)) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Sets or clears a partitioned topic's `deleted` flag. If `only` is given, its record must still have
-    /// that revision.
-    async fn set_deletion_mark(
-        &self,
-        topic: &TopicName,
-        deleted: bool,
-        only: Option<Revision>,
-    ) -> Result<Deletion, NamespaceError> {
-        let key = self.keys().partitioned(topic);
-        for _ in 0..ATTEMPTS {
-            let found = self.store().get(&key).await?;
-            let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
-            if only.is_some_and(|only| only != found.mod_revision) {
-                return Err(NamespaceError::Conflict);
-            }
-            let mut record: PartitionedTopicMetadata = decode(&found.value)?;
-            let partitions = record.partitions;
-            let (revision, value) = if record.deleted == deleted {
-                (found.mod_revision, found.value)
-            } else {
-                record.deleted = deleted;
-                let value = encode(&record);
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-                match cas::commit(self.store(), &key, txn, Some(value.clone())).await? {
-                    Some(WriteResult::Written(revision, _)) => (revision, value),
-                    _ => continue,
-                }
-            };
-            self.caches().partitioned.apply(&key, WriteResult::Written(revision, Some(value)));
-            return Ok(Deletion { partitions, revision });
-        }
-        Err(NamespaceError::Conflict)
-    }
-
-    /// Removes a partitioned topic and its policies. The caller must have deleted the partitions after
-    /// [`Self::begin_deletion`]. If the mark was cleared in between, partitions may have been created again,
-    /// so the record is kept.
-    ///
-    /// # Errors
-    /// The topic is not partitioned, its record has changed since the deletion began, or a metadata error.
-    pub async fn delete_partitioned(
-        &self,
-        topic: &TopicName,
-        deletion: Deletion,
-    ) -> Result<(), NamespaceError> {
-        let key = self.keys().partitioned(topic);
-        let settings = self.keys().topic_settings(topic);
-        let tombstone = self.incarnations().tombstone(&Deleted::Topic(topic.clone()));
-        let applied = cas::update(self.store(), &key, &mut |found| {
-            let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
-            if found.mod_revision != deletion.revision {
-                return Err(NamespaceError::Conflict);
-            }
-            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-            let ops = [Op::delete(&key), Op::delete(&settings)].into_iter().chain(tombstone.clone());
-            Ok(Step::Write(Txn { compares, ops: ops.collect() }, None))
-        })
-        .await?;
-        self.caches().topics.apply(&settings, applied.clone());
         self.caches().partitioned.apply(&key, applied);
         Ok(())
     }

@@ -105,6 +105,12 @@ impl Client {
         self.send(method, resource, WaitLimit::Timeout, &|request| request).await.map(drop)
     }
 
+    /// Sends a request that visits many topics, and waits for its answer as long as the broker is alive.
+    pub(crate) async fn wait_for(&self, method: Method, resource: &Resource) -> Result<bytes::Bytes> {
+        const WAIT_MAX: Duration = Duration::from_hours(24);
+        self.transfer(method, resource, WAIT_MAX, &reqwest::Body::default).await
+    }
+
     /// Sends a JSON body, and ignores the body of the answer.
     pub(crate) async fn write(
         &self,

@@ -10,12 +10,17 @@ use crate::session::Session;
 use crate::units::plural;
 use anyhow::Result;
 use geminga_api::MessageCount;
+use geminga_api::policies::{Policy, PolicyLoss};
 use geminga_common::error::Code;
 use geminga_common::names::{SubscriptionName, TopicName};
-use reqwest::StatusCode;
-use serde_json::json;
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
+
+/// The statuses of a count that the command itself would get too.
+const REFUSALS: [StatusCode; 4] =
+    [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND, StatusCode::PRECONDITION_FAILED];
 
 /// The flags of a destructive command.
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -50,11 +55,7 @@ impl Loss {
                     Self::AtLeast(messages)
                 })
             }
-            Err(error)
-                if matches!(status_of(&error), Some(StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)) =>
-            {
-                Err(error)
-            }
+            Err(error) if status_of(&error).is_some_and(|status| REFUSALS.contains(&status)) => Err(error),
             Err(error) => Ok(Self::Unknown(error.to_string())),
         }
     }
@@ -64,6 +65,24 @@ impl Loss {
         let stored = partitions.iter().filter(|topic| topic.is_persistent());
         Self::of(
             each(stored, async |topic| client.get(&Resource::topic(topic).at("messageCount")).await).await,
+        )
+    }
+
+    /// The messages that setting a policy of `owner` to `value`, or removing it, would drop at once.
+    pub(crate) async fn of_policy(
+        client: &Client,
+        owner: Resource,
+        policy: &Policy,
+        value: Option<&Value>,
+    ) -> Result<Self> {
+        if !policy.may_drop_messages() {
+            return Ok(Self::Exactly(0));
+        }
+        let resource = owner.at("policyLoss").with("policy", policy.name).with_optional("value", value);
+        let counted = client.wait_for(Method::GET, &resource).await;
+        let counted = counted.and_then(|body| Ok(serde_json::from_slice::<PolicyLoss>(&body)?));
+        Self::of(
+            counted.map(|loss| vec![MessageCount { messages: loss.messages, entries: 0, exact: loss.exact }]),
         )
     }
 

@@ -14,7 +14,7 @@ use geminga_broker_cluster::{ListenerUrls, UnknownListener};
 use geminga_broker_rules::TopicError;
 use geminga_broker_rules::format::EntryFormats;
 use geminga_broker_schema::SchemaRegistry;
-use geminga_broker_topic::loading::survey;
+use geminga_broker_topic::loading::{deletion, survey};
 use geminga_broker_topic::snapshot::Snapshot;
 use geminga_broker_topic::unloaded_stats::{UnloadedTopic, UnloadedTopics};
 use geminga_broker_topic::{AdminRequest, TopicHandle};
@@ -205,6 +205,12 @@ impl Admin {
         current.filter(|topic| topics.get(&topic.name).is_none()).collect()
     }
 
+    /// Resolves the policies of topics.
+    #[must_use]
+    pub fn policies(&self) -> &geminga_broker_rules::policies::PolicyResolver {
+        &self.core.topics.context.policies
+    }
+
     /// A topic's backlog quota in bytes.
     #[must_use]
     pub fn backlog_quota(&self, name: &TopicName) -> Option<u64> {
@@ -220,6 +226,16 @@ impl Admin {
     /// Loads an existing topic.
     pub async fn topic(&self, name: &TopicName) -> Result<TopicHandle, TopicError> {
         self.core.topics.open(name, false).await
+    }
+
+    /// Fails if a topic of this broker would refuse its deletion.
+    pub async fn check_deletion(&self, name: &TopicName, force: bool) -> Result<(), TopicError> {
+        deletion::check(&self.core.topics, name, force).await
+    }
+
+    /// Deletes a topic of this broker if the deletion of its partitioned topic or namespace is decided.
+    pub async fn complete_deletion(&self, name: &TopicName) -> Result<(), TopicError> {
+        deletion::complete(&self.core.topics, name).await
     }
 
     /// The sorted names of the bookies that hold parts of a topic's ledger.

@@ -193,7 +193,13 @@ impl Session {
     pub fn audit(&self, request: String) -> Option<AuditedChange> {
         let client = self.client.clone();
         let principal = self.principal.clone();
-        self.core.gate.as_ref().map(|_| AuditedChange { client, principal, request, status: None })
+        self.core.gate.as_ref().map(|_| AuditedChange {
+            client,
+            principal,
+            request,
+            status: None,
+            values: None,
+        })
     }
 
     /// Checks that a producer is still allowed. Call this when [`Core::access_changes`] is notified.

@@ -95,18 +95,27 @@ pub(super) async fn of_namespace(
 ) -> Result<Catalog, TopicError> {
     let stored = storage.metadata.get(&storage.keys.namespace(name)).await.map_err(of_metadata)?;
     let Some(value) = stored.map(|it| it.value) else { return Ok(Catalog::default()) };
-    let bundles =
-        bundles_of(&decode(&value).map_err(unreadable)?)?.ranges().map(|it| it.to_string()).collect();
+    let policies: Policies = decode(&value).map_err(unreadable)?;
+    if policies.deletion_decided {
+        return Ok(Catalog::default());
+    }
+    let bundles = bundles_of(&policies)?.ranges().map(|it| it.to_string()).collect();
     let mut records = vec![Record { kind: RecordKind::Namespace.into(), name: String::new(), value }];
     for kind in NAMESPACE_KINDS.into_iter().filter(|_| has_records) {
         records.extend(
             list(storage, kind, namespace_prefix(&storage.keys, kind, name)).await.map_err(of_metadata)?,
         );
     }
+    records.retain(|record| !is_being_deleted(record));
     if records.iter().any(has_mqtt_routing) {
         records.push(Record { kind: RecordKind::MqttRouting.into(), ..Record::default() });
     }
     Ok(Catalog { records, bundles })
+}
+
+fn is_being_deleted(record: &Record) -> bool {
+    let is_decided = |topic: PartitionedTopicMetadata| topic.deletion_decided;
+    record.kind() == RecordKind::PartitionedTopic && decode(&record.value).is_ok_and(is_decided)
 }
 
 fn has_mqtt_routing(record: &Record) -> bool {
@@ -200,6 +209,7 @@ pub(super) fn policies(
     it.replication_clusters = [cluster.to_owned()].into();
     it.allowed_clusters = [].into();
     it.deleted = false;
+    it.deletion_decided = false;
     for (topic, grants) in take(&mut it.auth_policies.destination_auth) {
         let topic =
             TopicName::parse(&topic).and_then(|old| TopicName::new(old.domain(), name.clone(), old.local()));
@@ -228,9 +238,11 @@ pub(super) fn offload_policies(policies: &Policies) -> Policies {
 fn adapted(request: &RestoreNamespace, kind: RecordKind, value: &Bytes) -> Result<Bytes, TopicError> {
     Ok(match kind {
         RecordKind::TopicSettings => encode(&topic_settings(request, value)?),
-        RecordKind::PartitionedTopic => {
-            encode(&PartitionedTopicMetadata { deleted: false, ..decode(value).map_err(invalid)? })
-        }
+        RecordKind::PartitionedTopic => encode(&PartitionedTopicMetadata {
+            deleted: false,
+            deletion_decided: false,
+            ..decode(value).map_err(invalid)?
+        }),
         _ => value.clone(),
     })
 }

@@ -109,7 +109,7 @@ impl<'a> Snapshot<'a> {
 
     async fn close_ledger(&self, name: &TopicName) -> Result<(), TopicError> {
         match async { export::close_ledger(&self.topics.visit(name, false).await?).await }.await {
-            Err(TopicError::NotFound(_) | TopicError::Deleting(_)) => Ok(()),
+            Err(error) if is_deleted(self.topics, name, &error).await => Ok(()),
             result => result,
         }
     }
@@ -193,9 +193,19 @@ impl<'a> Snapshot<'a> {
         }
         match async { export::state(&self.topics.visit(name, false).await?, state.topic_id.0).await }.await {
             Ok((state, next_index)) => image(name, &state, next_index).map(Some),
-            Err(TopicError::NotFound(_) | TopicError::Deleting(_)) => Ok(None),
+            Err(error) if is_deleted(self.topics, name, &error).await => Ok(None),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// Whether a request has failed because its topic is deleted. The error alone does not say so: the partition of a deleted
+/// topic has an invalid name, for example.
+pub(super) async fn is_deleted(topics: &Topics, name: &TopicName, error: &TopicError) -> bool {
+    match error {
+        TopicError::NotFound(_) | TopicError::Deleting(_) => true,
+        TopicError::NotOwner(_) => false,
+        _ => matches!(topics.bundles.namespaces.topic_stored(name).await, Ok(false)),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::errors::{of_catalog, of_metadata, outdated};
 use super::records;
-use super::snapshot::Snapshot;
+use super::snapshot::{Snapshot, is_deleted};
 use geminga_broker_backup::calls::{
     Catalog, Committed, Ends, Hold, Positions, Protections, Read, RestoreCluster, Unfinished,
 };
@@ -98,7 +98,10 @@ impl Backups<'_> {
 
     /// Reads the head and the body of a chunk.
     pub async fn chunk(self, topic: &TopicName, read: Read) -> Result<(Chunk, Vec<u8>), TopicError> {
-        export::chunk(&self.0.open(topic, false).await?, read).await
+        match async { export::chunk(&self.0.open(topic, false).await?, read).await }.await {
+            Err(error) if is_deleted(self.0, topic, &error).await => Err(TopicError::NotFound(topic.clone())),
+            result => result,
+        }
     }
 
     /// Changes the offloaded ledgers that the backups in one place protect.

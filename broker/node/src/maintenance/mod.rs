@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `orphans` | recovers the topics and cursor logs that a dead broker left open |
 //! | `bookies` | reacts to bookies that fail or return, and finishes ledger deletions |
-//! | `deletions` | frees the state of deleted namespaces and topics |
+//! | `deletions` | completes interrupted deletions, and frees the state of deleted namespaces and topics |
 //! | `dead_ids` | lets bookies forget deleted ledgers |
 //! | `object_store` | deletes objects that no topic refers to |
 //! | `side_ledgers` | deletes side ledgers that were never completed |
@@ -67,6 +67,7 @@ pub(crate) fn start(
     let deleted = topics.bundles.namespaces.incarnations().deleted();
     spawn(topics, "cluster level", log, stop, follow_level(topics.clone(), deleted.clone()));
     spawn(topics, "sweep deletions", log, draining, deletions::sweep(topics.clone(), deleted));
+    spawn(topics, "decided deletions", log, draining, deletions::complete_decided(topics.clone()));
     spawn(topics, "deleted tenants", log, draining, deletions::clear_usage(topics.clone()));
     if !topics.bundles.namespaces.is_bootstrapped() {
         spawn(topics, "built-in namespaces", log, draining, deletions::finish_bootstrap(topics.clone()));

@@ -111,7 +111,8 @@ async fn no_partition_is_created_for_a_topic_that_is_being_deleted() {
     let server = start(&cluster).await;
     server.admin.namespaces().create_partitioned(&base, 2, Default::default()).await.unwrap();
     let existing = server.node.topics.open(&base.partition(1), true).await.unwrap();
-    server.admin.namespaces().begin_deletion(&base).await.unwrap();
+    let deletions = geminga_broker_catalog::Deletions(server.admin.namespaces());
+    deletions.decide(geminga_broker_catalog::DeletionScope::Partitioned(&base)).await.unwrap();
     let refused = server.node.topics.open(&base.partition(0), true).await.err();
     assert!(matches!(refused, Some(TopicError::Deleting(_))), "{refused:?}");
     assert!(!exists(&cluster, &keys().topic(&base.partition(0))).await);

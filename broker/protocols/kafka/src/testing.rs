@@ -31,12 +31,11 @@ impl TopicChanges for RecordChanges {
     ) -> BoxFuture<'a, ChangeResult> {
         Box::pin(async move {
             let admin = session.admin(Permission::Public, &Resource::Cluster).unwrap();
-            let deletion = admin.namespaces().begin_deletion(topic).await.unwrap();
-            admin
-                .namespaces()
-                .delete_partitioned(topic, deletion)
-                .await
-                .map_err(|error| (500, error.to_string()))
+            let deletions = geminga_broker_catalog::Deletions(admin.namespaces());
+            let decided =
+                deletions.decide(geminga_broker_catalog::DeletionScope::Partitioned(topic)).await.unwrap();
+            let remaining = deletions.remaining(&decided[0]).await.unwrap().unwrap();
+            deletions.finish(remaining).await.map_err(|error| (500, error.to_string()))
         })
     }
 

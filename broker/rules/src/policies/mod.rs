@@ -268,6 +268,17 @@ impl TopicPolicies {
         self.cleanup.as_deref().filter(|it| it.compacts)
     }
 
+    /// Whether some message that `old` keeps could be dropped under these policies.
+    pub fn keeps_less_than(&self, old: &Self) -> bool {
+        let limits = |policies: &Self| {
+            let rules = policies.backlog;
+            let retention = policies.view_retention().unwrap_or(rules.retention);
+            [retention.time_ms, retention.size_bytes, rules.expire_after_ms(), rules.evict_above_bytes()]
+                .map(|limit| limit.unwrap_or(u64::MAX))
+        };
+        limits(self).into_iter().zip(limits(old)).any(|(new, old)| new < old)
+    }
+
     /// Whether retention or compaction keeps entries that no subscription needs.
     pub fn keeps_entries(&self) -> bool {
         self.backlog.retention != Retention::NONE || self.compaction_threshold.is_some()

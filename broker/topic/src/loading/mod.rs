@@ -6,11 +6,13 @@
 //! | `topics` | that table |
 //! | `bundles`, `cursor_logs`, `storage`, `object_class` | the things that a load needs |
 //! | `metadata_changes`, `sweep` | lost bundles, changed policies and deleted namespaces |
+//! | `deletion` | an owner's part in a deletion that spans topics |
 //! | `survey`, `unloaded_topics` | the size, backlog and deadlines of topics that are not loaded |
 //! | `transaction_router`, `membership` | requests about transactions; the running brokers |
 
 pub mod bundles;
 mod cursor_logs;
+pub mod deletion;
 mod deps;
 mod membership;
 mod metadata_changes;

@@ -5,6 +5,7 @@
 mod adoption;
 pub(crate) mod expired;
 mod log_start;
+pub(crate) mod preview;
 
 use crate::expiry_rule::Rule;
 use crate::part::{Effect, Part, Turn};
@@ -242,10 +243,8 @@ impl Retention {
         self.truncated = Some(end);
         topic.log.roll_now();
         topic.trim_due = true;
-        self.resume.reply(move |this, topic, result: Result<(), TopicError>| match result {
-            Ok(()) if !topic.log.is_terminated() => {
-                this.start.truncations.push((LogStart { log: end, view: end, index }, reply))
-            }
+        self.resume.reply(move |this, _, result: Result<(), TopicError>| match result {
+            Ok(()) => this.start.truncations.push((LogStart { log: end, view: end, index }, reply)),
             result => reply.send(result),
         })
     }

@@ -5,6 +5,7 @@ use super::subscriptions::{self, admin, browse, delayed_admin, replication};
 use super::{RecordChange, TopicTask};
 use crate::message::Message;
 use crate::request::AdminRequest;
+use crate::retention::preview;
 use crate::snapshot::{OldestBacklog, QuotaSnapshot, RulesSnapshot, Snapshot, SubscriptionSnapshot};
 use crate::state::TopicState;
 use crate::subscriptions::replicated_flag;
@@ -107,6 +108,8 @@ impl TopicTask {
             AdminRequest::OffloadStatus(reply) => reply.send(Ok(self.parts.offloader.status(topic))),
             AdminRequest::Unload(reply) => self.unload(Some(reply)),
             AdminRequest::Delete(force, reply) => self.delete(force, reply),
+            AdminRequest::CheckDeletion(force, reply) => reply.send(self.check_deletion(force)),
+            AdminRequest::PolicyEffect(policies, reply) => preview::start(subs, topic, &policies, reply),
         }
     }
 
@@ -139,43 +142,50 @@ impl TopicTask {
         self.delete(false, done);
     }
 
-    /// Deletes the topic. Its cursors go first, so that an interrupted deletion leaves no cursor without a
-    /// topic.
+    fn check_deletion(&self, force: bool) -> Result<(), TopicError> {
+        let refusal = if self.topic.closing {
+            return Err(TopicError::NotReady);
+        } else if self.parts.transactions.is_coordinating() {
+            "the topic hosts a transaction coordinator that still has transactions"
+        } else if self.has_clients() && !force {
+            "Topic has active producers/subscriptions"
+        } else if !self.topic.policies.replication_targets.is_empty() && !force {
+            "the topic is replicated. Limit its replication policy to this cluster first"
+        } else {
+            return Ok(());
+        };
+        Err(TopicError::Precondition(refusal.to_owned()))
+    }
+
+    /// Deletes the topic. The removal of its record decides that, and its cursors go afterwards. So a topic whose
+    /// deletion fails keeps its subscriptions, and the list of its aborted messages.
     fn delete(&mut self, force: bool, reply: Reply<()>) {
-        if self.parts.transactions.is_coordinating() {
-            let text = "the topic hosts a transaction coordinator that still has transactions";
-            return reply.send(Err(TopicError::Precondition(text.to_owned())));
-        }
-        if self.has_clients() && !force {
-            let text = "Topic has active producers/subscriptions";
-            return reply.send(Err(TopicError::Precondition(text.to_owned())));
-        }
-        if !self.topic.policies.replication_targets.is_empty() && !force {
-            let text = "the topic is replicated. Limit its replication policy to this cluster first";
-            return reply.send(Err(TopicError::Precondition(text.to_owned())));
+        if let Err(refusal) = self.check_deletion(force) {
+            return reply.send(Err(refusal));
         }
         // Refuse new clients from now on, so that no message is confirmed and then deleted.
         self.topic.closing = true;
         self.close_clients(&TopicError::NotReady);
+        subscriptions::persist_all(&mut self.subscriptions, &self.topic);
         let cursors = self.subscriptions.cursor_log();
         let id = self.topic.log.topic_id();
         let mailbox = self.mailbox.clone();
         self.topic.spawn(format!("delete {}", self.topic.name), async move {
-            mailbox.put(Message::CursorsDeleted(cursors.delete_topic(id).await, reply));
+            // The query returns once the earlier writes are durable.
+            mailbox.put(Message::CursorsWritten(cursors.topic(id).await.map(drop), reply));
         });
     }
 
-    pub(crate) fn cursors_deleted(
+    pub(crate) fn delete_record(
         &mut self,
-        result: Result<(), WriteError>,
+        cursors: Result<(), WriteError>,
         reply: Reply<()>,
     ) -> Result<(), TopicError> {
-        if let Err(error) = result {
+        if let Err(error) = cursors {
             let error = TopicError::storage(&error);
             reply.send(Err(error.clone()));
             return Err(error);
         }
-        self.subscriptions.clear();
         self.record_changes.insert(self.topic.log.delete(), RecordChange::Delete(reply));
         Ok(())
     }

@@ -16,6 +16,12 @@ impl Keys {
         self.at(format_args!("deleted/"))
     }
 
+    /// The key prefix of the marks of all deletions that are being checked.
+    #[must_use]
+    pub fn deletion_marks_prefix(&self) -> String {
+        self.at(format_args!("deleting/"))
+    }
+
     /// The key of a namespace's tombstone.
     #[must_use]
     pub fn deleted_namespace(&self, namespace: &NamespaceName) -> String {

@@ -4,6 +4,12 @@ use super::Keys;
 use crate::names::{NamespaceName, TenantName, percent_encode};
 
 impl Keys {
+    /// The key that records that a form of the console was sent.
+    #[must_use]
+    pub fn sent_form(&self, digest: u64) -> String {
+        self.at(format_args!("form/{digest:016x}"))
+    }
+
     /// The key prefix of the ACLs of all namespaces.
     #[must_use]
     pub fn all_acls_prefix(&self) -> String {

@@ -22,6 +22,12 @@ impl Keys {
         self.at(format_args!("dar/{:020}/{number:020}", topic.0))
     }
 
+    /// The key prefix of the trimmed ranges of one topic's archive.
+    #[must_use]
+    pub fn archive_garbage_of(&self, topic: TopicId) -> String {
+        self.at(format_args!("dar/{:020}/", topic.0))
+    }
+
     /// The prefix of all [`Self::archive_garbage`] keys.
     #[must_use]
     pub fn archive_garbage_prefix(&self) -> String {

@@ -77,10 +77,18 @@ impl Kind {
             Self::Name => Ok(text.into()),
             Self::Words => Ok(words(text).collect()),
             Self::Pairs => {
-                let pair =
-                    |pair: &str| pair.trim().split_once('=').map(|(name, value)| (name.into(), value.into()));
+                let pair = |pair: &str| {
+                    pair.trim().split_once('=').map(|(name, value)| (name.trim().into(), value.into()))
+                };
                 text.split(',').map(pair).collect::<Option<Map<_, _>>>().map(Value::from).ok_or_else(invalid)
             }
+        }
+    }
+
+    pub(super) fn is_size(self) -> bool {
+        match self {
+            Self::Or(kind, ..) => kind.is_size(),
+            kind => matches!(kind, Self::Size(_)),
         }
     }
 

@@ -8,8 +8,11 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use crate::units::parse_duration;
 use kind::Kind;
 pub use kind::format_size;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 pub use table::POLICIES;
 
@@ -26,6 +29,15 @@ pub struct Policy {
     /// The key of a backlog quota in the map of all backlog quotas.
     pub quota_type: Option<&'static str>,
     shape: Shape,
+}
+
+/// The messages that a change of a policy would drop at once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PolicyLoss {
+    /// The messages that the topics would no longer keep, or that a subscription would no longer get.
+    pub messages: u64,
+    /// If false, the number is a lower bound.
+    pub exact: bool,
 }
 
 /// The request that removes a policy.
@@ -61,6 +73,12 @@ impl Policy {
         if self.quota_type.is_some() { "backlogQuotaMap" } else { path }
     }
 
+    /// Whether setting or removing it can drop stored messages at once.
+    #[must_use]
+    pub fn may_drop_messages(&self) -> bool {
+        self.quota_type.is_some() || ["retention", "message-ttl"].contains(&self.name)
+    }
+
     /// Its value in the answer to a read. `None` if it is not set.
     #[must_use]
     pub fn value_in(&self, answer: &Value) -> Option<Value> {
@@ -89,7 +107,11 @@ impl Policy {
             let first = attempts.next().ok_or(format!("'{word}' is one value too many"))?;
             let (key, value) =
                 if first.1.is_ok() { first } else { attempts.find(|it| it.1.is_ok()).unwrap_or(first) };
-            object.insert(key.to_owned(), value?);
+            let value = value?;
+            if fields.iter().any(|field| field.1 == key && field.2.is_size()) {
+                refuse_time_as_size(fields, word)?;
+            }
+            object.insert(key.to_owned(), value);
         }
         if object.is_empty() {
             return Err("the value is empty".to_owned());
@@ -139,4 +161,15 @@ impl Policy {
             Shape::Fields(fields, _) => fields.iter().map(field).collect::<Vec<_>>().join(" "),
         }
     }
+}
+
+/// Without its field's name, `1M` could be a month, a minute or a megabyte.
+fn refuse_time_as_size(fields: &[Field], word: &str) -> Result<(), String> {
+    let has_time = fields.iter().any(|field| field.0 == "time");
+    if has_time && word != "0" && parse_duration(&word.to_lowercase()).is_ok() {
+        return Err(format!(
+            "'{word}' could be a time or a size. Write a time like 30d, or a size like 1MiB"
+        ));
+    }
+    Ok(())
 }

@@ -4,7 +4,9 @@ use super::extract::{Hosts, OwnTenant, body, check_admin, is_admin, name, namesp
 use super::overview::totals;
 use super::replies::{self, Answer, Stored, not_found};
 use super::{queues, route};
+use crate::api::{ApiError, StatsOptions};
 use crate::extract::Extract as _;
+use crate::fan_out::{FanOut, each};
 use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, PUT, Route};
@@ -14,6 +16,7 @@ use geminga_broker_amqp::{self as amqp, DEFAULT_TYPE_PROPERTY, Management, ROOT_
 use geminga_broker_catalog::reserved::DELAYED_TOPIC;
 use geminga_broker_catalog::{DomainMode, NamespaceError, Policies};
 use geminga_common::names::NamespaceName;
+use geminga_common::names::TopicName;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -125,6 +128,21 @@ async fn put(rest: &Rest, req: &Request, _: &()) -> RestResult<Stored> {
     store(rest, &name(req, "vhost")?, &body(req)?).await.map(Stored::of)
 }
 
+/// A topic that others use outlives its queue, so the namespace could not be deleted once the queues are gone.
+async fn refuse_shared(rest: &Rest, topic: TopicName) -> RestResult<()> {
+    let stats = match FanOut::new(rest).topic_stats(&topic, StatsOptions::default()).await {
+        Err(ApiError::TopicNotFound(_)) => return Ok(()),
+        stats => stats?,
+    };
+    let is_retained = rest.backend.0.policies().resolve(&topic).keeps_entries() && stats.storage_size > 0;
+    if is_retained || stats.subscriptions.len() > 1 {
+        return Err(RestError::bad_request(format!(
+            "the topic {topic} keeps messages for a retention or for another subscription. Delete it first"
+        )));
+    }
+    Ok(())
+}
+
 async fn delete(rest: &Rest, req: &Request, _: &OwnTenant) -> RestResult {
     let host = &Management::extract(rest, req).await?;
     let namespace = host.namespace();
@@ -136,6 +154,7 @@ async fn delete(rest: &Rest, req: &Request, _: &OwnTenant) -> RestResult {
             "the namespace has topics that are no queues, such as {topic}. Delete them first"
         )));
     }
+    each(of_queues, |topic| refuse_shared(rest, topic)).await?;
     for queue in amqp::Queues(host).list(None).await? {
         amqp::Queues(host)
             .delete_queue(queue["name"].as_str().unwrap_or_default(), DeleteIf::default())

@@ -102,7 +102,8 @@ pub(super) async fn seek(
         Position::Id(id) => count
             .with("beforeLedger", id.ledger)
             .with("beforeEntry", id.entry)
-            .with_optional("beforeIndex", id.index),
+            .with_optional("beforeIndex", id.index)
+            .with("mustExist", true),
     };
     let loss = Loss::unacked(client, &all, name, limit).await?;
     let reset = async |resource: Resource| {
@@ -113,7 +114,7 @@ pub(super) async fn seek(
             Position::Id(id) => json!({ "ledgerId": id.ledger, "entryId": id.entry, "batchIndex": id.index }),
             end => json!(end.to_string()),
         };
-        client.write(Method::POST, &resource.at("resetcursor"), &position).await
+        client.write(Method::POST, &resource.at("resetcursor").with("mustExist", true), &position).await
     };
     let is_harmless = to == Position::Earliest || (loss == Loss::Exactly(0) && to != Position::Latest);
     let consent = Consent { yes: consent.yes || is_harmless, ..consent };

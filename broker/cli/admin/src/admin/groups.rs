@@ -185,7 +185,12 @@ impl Verb {
                 let offsets = group.status.partitions.iter().filter(|it| it.committed_offset.is_some());
                 let action =
                     format!("delete {} with {}", resource.label, plural(offsets.count() as u64, "offset"));
-                consent.run(session, &action, Loss::Exactly(0), client.call(Method::DELETE, &resource)).await
+                // Its consumers would start again at the end.
+                let unread: Option<u64> =
+                    group.status.partitions.iter().map(|partition| partition.unread()).sum();
+                let loss =
+                    unread.map_or(Loss::Unknown("a partition did not answer".to_owned()), Loss::Exactly);
+                consent.run(session, &action, loss, client.call(Method::DELETE, &resource)).await
             }
         }
     }

@@ -32,7 +32,7 @@ pub(crate) mod stats;
 pub(crate) mod subjects;
 pub(crate) mod subscriptions;
 pub(crate) mod support_bundle;
-mod tables;
+pub(crate) mod tables;
 pub(crate) mod tenants;
 pub(crate) mod topics;
 pub(crate) mod transactions;

@@ -1,20 +1,18 @@
 //! `geminga admin namespaces`, and the deletion of a namespace or tenant with its contents.
 
 use super::scope::{Namespace, Scope as _};
-use super::{grants, policies, tables, topics};
+use super::{grants, policies, tables};
 use crate::client::Client;
 use crate::confirm::{Consent, Loss};
 use crate::error::coded;
 use crate::partitions::{each, partitions};
-use crate::progress::Progress;
-use crate::refusal::unless;
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::plural;
 use anyhow::Result;
 use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -127,7 +125,7 @@ impl Contents {
         Ok(Self { namespaces, topics })
     }
 
-    /// Deletes the contents, and then `owner`, which is a tenant or the only namespace.
+    /// Deletes `owner`, which is a tenant or the only namespace, together with the contents.
     pub(super) async fn delete(
         self,
         session: &Session,
@@ -155,18 +153,12 @@ impl Contents {
             }
         }
         let loss = Loss::stored(client, &self.topics.values().flatten().cloned().collect::<Vec<_>>()).await?;
-        let change = async {
-            let mut progress = Progress::counting();
-            for ((topic, partitions), done) in self.topics.iter().zip(0..) {
-                progress.update(done, Some(total), format!("{done} of {total} topics deleted"));
-                // A non-persistent topic disappears with its last client.
-                unless(StatusCode::NOT_FOUND, topics::delete(client, topic, partitions, force).await)?;
-            }
-            for namespace in namespaces {
-                client.call(Method::DELETE, &Resource::namespace(namespace)).await?;
-            }
-            client.call(Method::DELETE, &owner).await
+        let target = if recursive {
+            owner.with("recursive", true).with_optional("force", force.then_some(true))
+        } else {
+            owner
         };
+        let change = async { client.wait_for(Method::DELETE, &target).await.map(drop) };
         consent.run(session, &action, loss, change).await
     }
 }

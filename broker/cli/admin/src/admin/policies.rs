@@ -2,6 +2,7 @@
 
 use super::scope::Scope;
 use crate::client::Client;
+use crate::confirm::{Consent, Loss};
 use crate::error::coded;
 use crate::output::Column;
 use crate::partitions::each;
@@ -25,7 +26,7 @@ pub enum Verb<S: Scope> {
         #[arg(value_parser = names::<S>(), hide_possible_values = true)]
         name: Option<&'static Policy>,
     },
-    /// Set a policy, replacing all its fields.
+    /// Set a policy, replacing all its fields. If that drops messages, it counts them and asks.
     #[command(after_help = syntax::<S>())]
     Set {
         #[command(flatten)]
@@ -36,8 +37,10 @@ pub enum Verb<S: Scope> {
         /// The value, such as `7d`, `10GiB`, `1000`, `on` or `time=7d size=10GiB`.
         #[arg(required = true, allow_negative_numbers = true)]
         value: Vec<String>,
+        #[command(flatten)]
+        consent: Consent,
     },
-    /// Remove a policy, so that the inherited value applies.
+    /// Remove a policy, so that the inherited value applies. If that drops messages, it counts them and asks.
     #[command(alias = "rm")]
     Remove {
         #[command(flatten)]
@@ -45,6 +48,8 @@ pub enum Verb<S: Scope> {
         /// The policy.
         #[arg(value_parser = names::<S>(), hide_possible_values = true)]
         name: &'static Policy,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -79,7 +84,8 @@ const COLUMNS: &[Column<Row>] =
     &[("POLICY", |it| text(it.name)), ("VALUE", |it| text(&it.text)), ("INHERITED", |it| text(it.inherited))];
 
 impl<S: Scope> Verb<S> {
-    pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
+    pub(super) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
         match self {
             Self::Get { scope, name } => {
                 let selected =
@@ -87,33 +93,43 @@ impl<S: Scope> Verb<S> {
                 let rows = each(selected, async |policy| read(client, &scope, policy).await).await?;
                 out.list(&rows, &COLUMNS[..2 + usize::from(S::INHERITS)])
             }
-            Self::Set { scope, name: policy, value } => {
+            Self::Set { scope, name: policy, value, consent } => {
                 let value = policy.parse(&value.join(" ")).map_err(|reason| {
                     let name = policy.name;
                     let syntax = policy.syntax();
                     coded(Code::BAD_REQUEST, format_args!("invalid {name}: {reason}. Pass {syntax}"))
                 })?;
                 let resource = resource(&scope, policy);
-                client.write(method::<S>(policy), &resource, &value).await?;
-                out.done(format_args!(
-                    "Set {} of {} to {}.",
-                    policy.name,
-                    resource.label,
-                    policy.format(&value)
-                ))
-            }
-            Self::Remove { scope, name: policy } => {
-                let resource = resource(&scope, policy);
-                match if S::INHERITS { Removal::Delete } else { policy.namespace_removal } {
-                    Removal::Delete => client.call(Method::DELETE, &resource).await?,
-                    Removal::SetNull => client.write(method::<S>(policy), &resource, &Value::Null).await?,
-                    Removal::Never => {
-                        let text =
-                            format_args!("every namespace has the policy {}. Set another value", policy.name);
-                        return Err(coded(Code::NOT_ALLOWED, text));
-                    }
+                let loss = Loss::of_policy(client, scope.resource(), policy, Some(&value)).await?;
+                let what = format!("{} of {} to {}", policy.name, resource.label, policy.format(&value));
+                let change = client.write(method::<S>(policy), &resource, &value);
+                if loss != Loss::Exactly(0) || consent.dry_run {
+                    return consent.run(session, &format!("set {what}"), loss, change).await;
                 }
-                out.done(format_args!("Removed {} from {}.", policy.name, resource.label))
+                change.await?;
+                out.done(format_args!("Set {what}."))
+            }
+            Self::Remove { scope, name: policy, consent } => {
+                let resource = resource(&scope, policy);
+                let removal = if S::INHERITS { Removal::Delete } else { policy.namespace_removal };
+                if matches!(removal, Removal::Never) {
+                    let text =
+                        format_args!("every namespace has the policy {}. Set another value", policy.name);
+                    return Err(coded(Code::NOT_ALLOWED, text));
+                }
+                let loss = Loss::of_policy(client, scope.resource(), policy, None).await?;
+                let what = format!("{} from {}", policy.name, resource.label);
+                let change = async {
+                    match removal {
+                        Removal::SetNull => client.write(method::<S>(policy), &resource, &Value::Null).await,
+                        _ => client.call(Method::DELETE, &resource).await,
+                    }
+                };
+                if loss != Loss::Exactly(0) || consent.dry_run {
+                    return consent.run(session, &format!("remove {what}"), loss, change).await;
+                }
+                change.await?;
+                out.done(format_args!("Removed {what}."))
             }
         }
     }

@@ -114,7 +114,7 @@ const STATUS: &[Column<TableStatus>] = &[
     ("Error", |it| text(it.lag.error.as_ref().or(it.maintenance_error.as_ref()))),
 ];
 
-fn table_of(topic: &TopicName) -> Resource {
+pub(crate) fn table_of(topic: &TopicName) -> Resource {
     Resource::topic(topic).at("icebergTable")
 }
 
@@ -175,7 +175,11 @@ impl TopicVerb {
             Self::Drop { consent, .. } => {
                 let drop = async {
                     disable().await?;
-                    client.call(Method::DELETE, &table).await
+                    let dropped = client.call(Method::DELETE, &table).await;
+                    if dropped.is_err() && status.policy.is_some_and(|policy| policy.enabled) {
+                        Settings::default().store(client, name.resource(), status.policy, true).await?;
+                    }
+                    dropped
                 };
                 let action =
                     format!("delete the table of topic {topic} with its {}", plural(status.rows, "row"));

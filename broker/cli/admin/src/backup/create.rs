@@ -210,6 +210,7 @@ impl<'a> Backup<'a> {
         topics.for_each(|it| it.is_protected &= self.settings.refers_to_offloaded);
         self.protect(&images).await?;
         let copied_bytes = self.copy_all(&mut images).await?;
+        images.retain(|image| !image.records.is_empty());
         if let Some(name) =
             self.repository.missing_chunks(images.iter().flat_map(|it| &it.topics)).await?.first()
         {
@@ -274,11 +275,15 @@ impl<'a> Backup<'a> {
                 }
                 anyhow::Ok(copied.map(|bytes| (topic, bytes)))
             };
+            let listed = image.topics.len();
             let mut copies =
                 stream::iter(std::mem::take(&mut image.topics)).map(copy).buffer_unordered(CONCURRENCY);
             while let Some(copied) = copies.try_next().await? {
                 written += copied.as_ref().map_or(0, |it| it.1);
                 image.topics.extend(copied.map(|it| it.0));
+            }
+            if image.topics.len() < listed {
+                snapshot::drop_deleted(self.client, image, &namespace).await?;
             }
             self.copied.replace(image.name.clone());
         }

@@ -28,6 +28,7 @@ mod repository;
 mod restore;
 mod retry;
 mod snapshot;
+mod table_loss;
 mod tally;
 mod upload;
 mod verify;

@@ -8,6 +8,7 @@ use super::entries::Entries;
 use super::expiry::Expiry;
 use super::point_in_time::{Hidden, PointInTime};
 use super::repository::Repository;
+use super::table_loss;
 use super::tally::Tally;
 use super::upload::Upload;
 use super::verify::{self, Verification};
@@ -54,6 +55,10 @@ pub struct Args {
     /// verified first.
     #[arg(long)]
     overwrite: bool,
+    /// With --overwrite, also delete Iceberg tables that have rows of messages that their topics no longer keep. No backup
+    /// has those rows.
+    #[arg(long, requires = "overwrite")]
+    drop_tables: bool,
     /// Leave out the policies for persistence and offloading, for a target with other storage.
     #[arg(long)]
     default_storage: bool,
@@ -292,6 +297,9 @@ impl Args {
                 Code::CONFLICT,
                 format_args!("namespace {name} {state}, or --overwrite to replace it"),
             ));
+        }
+        for target in taken.iter().filter(|_| !self.drop_tables) {
+            table_loss::refuse(client, &target.name).await?;
         }
         let mut total = Expiry::default();
         for target in targets {

@@ -6,10 +6,11 @@ use crate::resource::Resource;
 use anyhow::Result;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use geminga_broker_backup::calls::{Catalog, Committed, Ends, Positions};
-use geminga_broker_backup::image::{NamespaceImage, RecordKind};
+use geminga_broker_backup::image::{NamespaceImage, Record, RecordKind};
 use geminga_common::names::{Domain, NamespaceName, TopicName, percent_decode};
 use prost::Message;
 use reqwest::Method;
+use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
 /// The most requests at a time.
@@ -72,6 +73,39 @@ async fn round<T: Message + Default>(
     let post =
         async |(_, bundle): &(usize, Resource)| call(client, Method::POST, &bundle.at(name), request).await;
     stream::iter(bundles).map(post).buffered(CONCURRENCY).try_collect().await
+}
+
+/// Removes what has been deleted since the snapshot, so that a restore brings back no part of a partitioned topic. The
+/// image of a deleted namespace has no records afterwards.
+pub(super) async fn drop_deleted(
+    client: &Client,
+    image: &mut NamespaceImage,
+    name: &NamespaceName,
+) -> Result<()> {
+    let now = catalogs(client, std::slice::from_ref(name), true).await?.pop().unwrap_or_default().records;
+    if now.is_empty() {
+        image.records.clear();
+    }
+    let current = incarnations(&now);
+    let deleted: HashSet<String> = incarnations(&image.records)
+        .into_iter()
+        .filter_map(|(topic, incarnation)| (current.get(&topic) != Some(&incarnation)).then_some(topic))
+        .collect();
+    image.records.retain(|record| {
+        let topic = record.name.split('/').next().unwrap_or_default();
+        let kinds = [RecordKind::PartitionedTopic, RecordKind::TopicSettings, RecordKind::Schema];
+        !(kinds.contains(&record.kind()) && deleted.contains(topic))
+    });
+    drop_deleted_partitions(image, name);
+    Ok(())
+}
+
+/// The incarnation of each partitioned topic, by the name of its record.
+fn incarnations(records: &[Record]) -> HashMap<String, Option<u64>> {
+    let incarnation =
+        |value: &[u8]| serde_json::from_slice::<Value>(value).ok()?["r"]["incarnation"].as_u64();
+    let partitioned = records.iter().filter(|record| record.kind() == RecordKind::PartitionedTopic);
+    partitioned.map(|record| (record.name.clone(), incarnation(&record.value))).collect()
 }
 
 /// A partitioned topic may have been deleted since the last round.

@@ -17,14 +17,16 @@ use geminga_common::clock::Clock;
 use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::metadata::cluster_level;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, TXN_OPS_MAX, Txn, TxnOutcome};
+use geminga_common::metadata::{
+    Compare, MetaError, MetadataStore, Op, TXN_OPS_MAX, Txn, TxnOutcome, list_all_keys,
+};
 use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::format::derived::StateObject;
 use geminga_offload::identity::StoreId;
 use geminga_offload::state::{ObjectRef, OffloadState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The most attempts to write a topic's metadata record when other writers interfere.
@@ -83,6 +85,10 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
     })?;
     let counts = partitions(&plan.topics);
     share_schemas(&mut plan.topics);
+    // An earlier release may have attached a topic without this step.
+    for topic in plan.topics.iter().filter(|topic| topic.attached) {
+        keep_objects(&**meta, &keys, topic).await?;
+    }
     let mut left = Vec::new();
     for topic in plan.topics.iter_mut().filter(|topic| !topic.attached) {
         match attach(target, &keys, &namespaces, &counts, topic).await {
@@ -125,6 +131,25 @@ async fn restore_schemas(meta: &dyn MetadataStore, head: String, copy: &StateObj
             let why = "other schemas exist under its name. Delete them with force and run the command again";
             return Err(Failure::Topic(why.to_owned()));
         }
+    }
+    Ok(())
+}
+
+/// Cancels the pending deletions of the objects that a topic adopts. They exist if the topic was deleted or trimmed shortly
+/// before the rebuild.
+async fn keep_objects(meta: &dyn MetadataStore, keys: &Keys, topic: &Topic) -> Result<(), MetaError> {
+    let ledgers = topic.state.segments().iter().map(|segment| &segment.offload);
+    let objects = ledgers.chain(topic.state.side_objects.iter().map(|object| &object.offload));
+    let mut garbage: BTreeSet<_> =
+        objects.filter_map(OffloadState::attempt).map(|attempt| keys.object_garbage(attempt.0)).collect();
+    // The plan has the nodes of the old archive as obsolete objects.
+    if !topic.attached {
+        let ranges = list_all_keys(meta, &keys.archive_garbage_of(topic.state.topic_id)).await?;
+        garbage.extend(ranges.into_iter().map(|range| range.key));
+    }
+    let deletions: Vec<_> = garbage.into_iter().map(Op::delete).collect();
+    for ops in deletions.chunks(TXN_OPS_MAX) {
+        meta.txn(Txn { compares: Vec::new(), ops: ops.to_vec() }).await?;
     }
     Ok(())
 }
@@ -219,6 +244,7 @@ async fn attach(
     if let Some(copy) = &topic.schemas {
         restore_schemas(meta, keys.schema(&topic.name), copy).await?;
     }
+    keep_objects(meta, keys, topic).await?;
     prepare_objects(target, keys, topic).await.map_err(Failure::All)?;
     let key = keys.topic(&topic.name);
     for _ in 0..ATTEMPTS {

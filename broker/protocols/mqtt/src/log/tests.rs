@@ -162,9 +162,11 @@ async fn the_partition_count_is_fixed_until_the_topic_is_deleted() {
     let namespaces = it.broker.admin.namespaces();
     namespaces.grow_partitioned(&name, 2).await.unwrap();
     assert_eq!(it.reopen().await.partitions(), 1);
-    let deletion = namespaces.begin_deletion(&name).await.unwrap();
+    let deletions = geminga_broker_catalog::Deletions(namespaces);
+    let decided = deletions.decide(geminga_broker_catalog::DeletionScope::Partitioned(&name)).await.unwrap();
+    let remaining = deletions.remaining(&decided[0]).await.unwrap().unwrap();
     it.partition().await.admin(|reply| AdminRequest::Delete(true, reply)).await.unwrap();
-    namespaces.delete_partitioned(&name, deletion).await.unwrap();
+    deletions.finish(remaining).await.unwrap();
     assert_eq!(it.log.read(0, 0).await.unwrap_err(), LogError::Deleted);
     assert!(!it.logs.exists(&NamespaceName::public_default()));
     let log = it.reopen().await;

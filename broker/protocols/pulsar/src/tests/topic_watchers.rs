@@ -60,7 +60,11 @@ async fn a_watcher_learns_of_matching_topics_and_partitions() {
     expect_update(&mut client, &["a-p-partition-0"], &[]).await;
     namespaces.grow_partitioned(&parent, 2).await.unwrap();
     expect_update(&mut client, &["a-p-partition-1"], &[]).await;
-    namespaces.delete_partitioned(&parent, namespaces.begin_deletion(&parent).await.unwrap()).await.unwrap();
+    let deletions = geminga_broker_catalog::Deletions(namespaces);
+    let decided =
+        deletions.decide(geminga_broker_catalog::DeletionScope::Partitioned(&parent)).await.unwrap();
+    let remaining = deletions.remaining(&decided[0]).await.unwrap().unwrap();
+    deletions.finish(remaining).await.unwrap();
     expect_update(&mut client, &[], &["a-p-partition-0", "a-p-partition-1"]).await;
 }
 

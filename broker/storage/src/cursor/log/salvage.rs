@@ -5,6 +5,7 @@
 //! - If only the end of the log is lost, the rest is a valid earlier state. Subscriptions resume from there.
 //! - If the log has a gap, or its snapshot is incomplete, no position can be trusted. Every subscription
 //!   whose name survives restarts at its topic's earliest message.
+//! - The aborted entries and open transactions whose records survive are kept, so that those entries stay hidden.
 //! - In both cases whole subscriptions may be gone. So every topic of the bundle gets the [`LOST_CURSORS`]
 //!   subscription at its earliest message. While that exists, new durable subscriptions start at its
 //!   position.
@@ -16,9 +17,11 @@ use super::deps::Deps;
 use super::parts::Joiner;
 use crate::cursor::id::CursorId;
 use crate::cursor::log_state::Cursors;
-use crate::cursor::record::{self, Cursor, CursorImage, Record};
+use crate::cursor::record::{self, AttachmentKey, Cursor, CursorImage, Record};
 use crate::cursor::state::Acked;
+use crate::cursor::transactions::Key;
 use crate::managed_ledger::record as topic_record;
+use bytes::Bytes;
 use geminga_bookie_client::ledgers::ReadError;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::rpc::ReadClass;
@@ -45,6 +48,7 @@ fn earliest() -> Acked {
 #[derive(Default)]
 pub(super) struct Salvage {
     cursors: BTreeMap<CursorId, Cursor>,
+    transactions: BTreeMap<(TopicId, AttachmentKey), Bytes>,
     next_id: u64,
 }
 
@@ -58,7 +62,18 @@ impl Salvage {
                     self.cursors.insert(cursor.id, *cursor);
                 }
                 Record::Delete(id) => drop(self.cursors.remove(&id)),
-                Record::DeleteTopic(topic) => self.cursors.retain(|_, cursor| cursor.topic != topic),
+                Record::DeleteTopic(topic) => {
+                    self.cursors.retain(|_, cursor| cursor.topic != topic);
+                    self.transactions.retain(|(owner, _), _| *owner != topic);
+                }
+                // An empty value deletes the attachment, also when it is applied in `finish`.
+                Record::Attach(
+                    topic,
+                    key @ AttachmentKey::Transaction(Key::Aborted(_) | Key::Enrolment(_)),
+                    value,
+                ) => {
+                    self.transactions.insert((topic, key), value);
+                }
                 Record::Properties(id, properties) => {
                     if let Some(cursor) = self.cursors.get_mut(&id) {
                         cursor.image.properties = properties;
@@ -85,6 +100,10 @@ impl Salvage {
             cursor.image.ack_properties.clear();
             // Creating the cursor cannot fail, because ids and names are unique here.
             let _taken = cursors.apply(&Record::Create(Box::new(cursor)));
+        }
+        for ((topic, key), value) in self.transactions {
+            // It belongs to no cursor, so it cannot be refused.
+            let _taken = cursors.apply(&Record::Attach(topic, key, value));
         }
         cursors
     }
@@ -204,6 +223,20 @@ mod tests {
         let mut packer = Packer::default();
         records.iter().for_each(|record| packer.push(record));
         packer.finish().iter().for_each(|payload| salvage.entry(payload));
+    }
+
+    #[test]
+    fn the_aborts_that_survive_stay_in_force() {
+        let key =
+            |entry| AttachmentKey::Transaction(Key::Aborted(Position::new(LedgerId(5), EntryId(entry))));
+        let attach =
+            |topic, entry, value: &'static str| Record::Attach(TopicId(topic), key(entry), value.into());
+        let mut salvage = Salvage::default();
+        take(&mut salvage, &[attach(1, 0, "old"), attach(1, 9, "trimmed"), attach(2, 0, "deleted")]);
+        take(&mut salvage, &[attach(1, 0, "new"), attach(1, 9, ""), Record::DeleteTopic(TopicId(2))]);
+        let cursors = salvage.finish();
+        assert_eq!(cursors.attachments(TopicId(1)), [(key(0), Bytes::from("new"))].into());
+        assert!(cursors.attachments(TopicId(2)).is_empty());
     }
 
     #[test]
