@@ -433,7 +433,7 @@ pub enum ConsumerRequest {
 }
 
 /// What other policies would drop at once.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PolicyEffect {
     /// The number of messages that the topic would no longer keep.
     pub removed: u64,
@@ -441,6 +441,8 @@ pub struct PolicyEffect {
     pub start: Position,
     /// A TTL or an evicting quota would take the entries below this position from every subscription.
     pub expired_below: Option<Position>,
+    /// The replicators and idle subscriptions that would be deleted with their backlogs.
+    pub deleted: Vec<SubscriptionName>,
 }
 
 /// Selects the oldest part of a backlog. The default selects all of it.

@@ -39,6 +39,7 @@
 //! | `tbl/{tenant}/{ns}/{topic}`, `dtb/{id}` | a topic's Iceberg table; a dropped table, until its files are deleted |
 //! | `cl/{tenant}/{ns}/{range}` | ledgers of a bundle's cursor log |
 //! | `t/{tenant}/{ns}/{hash}/{topic}` | a topic; ordered by hash, so that a bundle is a key range |
+//! | `ab/{tenant}/{ns}/{topic id}` | a copy of the list of a topic's aborted entries, in case its cursor log is lost |
 //! | `ts/{topic id}/{page}` | a page of a topic's ledger list |
 //! | `dar/{topic id}/{n}` | a trimmed range of a topic's archive, until its objects are scheduled for deletion |
 //! | `l/{id}` | a ledger, while open, recovering or under-replicated |

@@ -1,6 +1,7 @@
 """A refused action changes nothing, an accepted one counts what it drops, and a form runs once."""
 
 import re
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -16,7 +17,7 @@ from harness.names import unique
 from harness.presets import standalone, two_brokers
 from harness.rest import call, request
 from harness.tools import REPOSITORY
-from harness.waiting import wait_until
+from harness.waiting import TIMEOUT_S, wait_until
 
 from .operator import Operator, hidden_fields
 
@@ -102,6 +103,17 @@ def test_an_expiry_that_drops_messages_is_not_reported_as_refused(operator):
     operator.rest("POST", f"persistent/{topic}-partition-0/subscription/s/skip_all")
     wait_until(lambda: operator.status("POST", f"persistent/{topic}/subscription/s/expireMessages/0") == 204, "an expiry")
     assert operator.backlog(topic) == 0
+
+
+def test_a_peek_with_an_unknown_name_leaves_the_messages_to_the_first_consumer(operator):
+    topic = f"{operator.namespace}/new"
+    command = [operator.binary, "produce", topic, "--http", operator.urls[0]]
+    subprocess.run(command, input=b"first\n", check=True, timeout=TIMEOUT_S)
+    status, body = request(operator.urls[0], "GET", f"/admin/v2/persistent/{topic}/subscription/typo/position/1")
+    assert status in (200, 307), body
+    assert "typo" not in operator.rest("GET", f"persistent/{topic}/subscriptions")
+    with closing(operator.client.subscribe(topic, "s")) as consumer:
+        assert consumer.receive(TIMEOUT_S * 1000).data() == b"first"
 
 
 def test_truncating_a_terminated_topic_drops_its_messages(operator):

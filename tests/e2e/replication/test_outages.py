@@ -4,6 +4,7 @@ Both must end with the same messages, in order per producer.
 """
 
 import functools
+import subprocess
 import threading
 import time
 import urllib.request
@@ -15,6 +16,7 @@ from e2e.topics.context import expect
 from harness.cluster import BROKERS, Cluster
 from harness.presets import variables
 from harness.rest import Admin
+from harness.waiting import TIMEOUT_S
 
 from .sites import Site, World, await_partitions, wait_until
 
@@ -111,6 +113,21 @@ def test_outage(world: World, topology: str, long: bool) -> None:
 
 
 @pytest.mark.only_geminga
+def test_removing_a_cluster_counts_what_it_has_not_got(world: World) -> None:
+    east, west = world.pair()
+    topic = world.topic(east)
+    west.link.cut()
+    east.publish(topic, [b"waits"] * 4)
+    command = [world.binary, "admin", "namespaces", "policies", "set", world.namespace, "replication", east.name]
+    command += ["--http", east.admin.url]
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 1 and "drop 4 messages" in done.stderr, done.stdout + done.stderr
+    west.link.restore()
+    east.await_replicated(topic, west)
+    subprocess.run(command, stdin=subprocess.DEVNULL, check=True, timeout=TIMEOUT_S)
+    expect(west.contents(topic), [b"waits"] * 4, "messages in the other cluster")
+
+
 def test_takeover(world: World, etcd: str) -> None:
     """Another broker sends the backlog of a killed one, although no client asks for the topic."""
     east, west = start_cluster(world, "east"), world.standalone("west")

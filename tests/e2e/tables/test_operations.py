@@ -1,5 +1,6 @@
 """What operators do with tables, and what they see when a table is behind."""
 
+import functools
 import json
 import random
 from collections.abc import Iterator
@@ -232,11 +233,16 @@ def test_a_table_counts_against_the_quota(server: Server, kafka: Kafka, table: T
     wait_until(lambda: usage() < 600_000, "the table no longer counts")
 
 
-def test_rows_expire(kafka: Kafka, table: Table) -> None:
+def test_rows_expire(server: Server, kafka: Kafka, table: Table) -> None:
     kafka.write(table.topic, numbered(3))
     table.enable()
     table.copied(3)
-    table.enable(retentionSeconds=1)
+    for command in (["table", "enable", table.name, "--retention=1s"], ["policies", "set", table.name, "table", "retention=1s"]):
+        dry_run = functools.partial(admin, server, "topics", *command, "--dry-run")
+        wait_until(lambda dry_run=dry_run: "up to 3 rows" in dry_run(), "the rows are a second old")
+        assert "--yes" in admin(server, "topics", *command, status=1)
+    assert len(table.rows()) == 3
+    admin(server, "topics", "table", "enable", table.name, "--retention=1s", "--yes")
     table.wait_for(lambda status: status["rows"] == 0, "the rows have expired")
     table.enable()
     kafka.write(table.topic, numbered(1, 3))

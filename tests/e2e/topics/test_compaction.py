@@ -55,6 +55,22 @@ def test_compaction_keeps_the_last_message_of_each_key(context: Context) -> None
     expect(context.read(topic), log + tail, "full log")
 
 
+def test_compaction_keeps_the_tombstone_that_a_reader_needs(context: Context) -> None:
+    topic = context.topic()
+    context.publish(topic, records("a=1 b=1 c=1 d=1 e=1"))
+    compact(context, topic)
+    reader = context.client.create_reader(topic, pulsar.MessageId.earliest, is_read_compacted=True, receiver_queue_size=1)
+    expect(record(reader.read_next(30_000)), records("a=1")[0], "the first message")
+    context.publish(topic, records("a= f=1"))
+    compact(context, topic)
+    expect([record(message) for message in drain(reader)], records("b=1 c=1 d=1 e=1 a= f=1"), "the other messages")
+    context.publish(topic, records("g=1"))
+    expect(record(reader.read_next(30_000)), records("g=1")[0], "the next message")
+    compact(context, topic)
+    reader.close()
+    expect(context.read(topic, compacted=True), records("b=1 c=1 d=1 e=1 f=1 g=1"), "the next view")
+
+
 def test_compaction_serves_consumers(context: Context) -> None:
     topic = context.topic()
     context.publish(topic, records("a=1 b=1 a=2 c=1 b=2"))

@@ -100,10 +100,15 @@ pub(crate) async fn dropped_under(
             expired.push(all.messages.saturating_sub(removed.messages));
         }
     }
+    for name in &effect.deleted {
+        let backlog = unacked(backend, topic, name, BacklogRange::default()).await?;
+        is_exact &= backlog.exact;
+        expired.push(backlog.messages);
+    }
     // Subscriptions lose the same messages, unless they have acknowledged different ones.
     let most = expired.iter().copied().max().unwrap_or(0);
     is_exact &= expired.iter().all(|count| [0, most].contains(count));
-    Ok(PolicyLoss { messages: effect.removed + most, exact: is_exact })
+    Ok(PolicyLoss { messages: effect.removed + most, exact: is_exact, rows: 0 })
 }
 
 async fn count(backend: &Backend, topic: &TopicName, found: &UnackedRuns) -> Result<MessageCount, ApiError> {

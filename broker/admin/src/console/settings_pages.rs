@@ -153,9 +153,12 @@ async fn loss(
     let value = value.map(Value::to_string);
     let query = paths::query([("policy", Some(policy.name)), ("value", value.as_deref())]);
     Ok(match visit.read(&format!("{owner}/policyLoss{query}")).await {
-        Ok(PolicyLoss { messages: 0, exact: true }) => None,
-        Ok(PolicyLoss { messages, exact: true }) => Some(human::count(messages, "message")),
-        Ok(PolicyLoss { messages, exact: false }) => {
+        Ok(PolicyLoss { rows: rows @ 1.., .. }) => {
+            Some(format!("up to {} of tables", human::count(rows, "row")))
+        }
+        Ok(PolicyLoss { messages: 0, exact: true, .. }) => None,
+        Ok(PolicyLoss { messages, exact: true, .. }) => Some(human::count(messages, "message")),
+        Ok(PolicyLoss { messages, exact: false, .. }) => {
             Some(format!("at least {}", human::count(messages, "message")))
         }
         Err(error) if error.status.is_server_error() => {

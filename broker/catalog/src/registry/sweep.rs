@@ -181,6 +181,7 @@ impl Sweep<'_> {
         self.delete_under(&keys.schemas_prefix(name)).await?;
         self.delete_under(&keys.subjects_prefix(name)).await?;
         self.delete_under(&keys.acls_prefix(name)).await?;
+        self.delete_under(&keys.aborted_copies_prefix(name)).await?;
         self.delete_under(&keys.topic_settings_prefix(name)).await
     }
 

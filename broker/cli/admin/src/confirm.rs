@@ -38,6 +38,8 @@ pub struct Consent {
 pub(crate) enum Loss {
     Exactly(u64),
     AtLeast(u64),
+    /// All rows of the tables that lose their oldest ones.
+    Rows(u64),
     /// Holds the reason why the messages could not be counted.
     Unknown(String),
 }
@@ -81,6 +83,9 @@ impl Loss {
         let resource = owner.at("policyLoss").with("policy", policy.name).with_optional("value", value);
         let counted = client.wait_for(Method::GET, &resource).await;
         let counted = counted.and_then(|body| Ok(serde_json::from_slice::<PolicyLoss>(&body)?));
+        if let Ok(PolicyLoss { rows: rows @ 1.., .. }) = counted {
+            return Ok(Self::Rows(rows));
+        }
         Self::of(
             counted.map(|loss| vec![MessageCount { messages: loss.messages, entries: 0, exact: loss.exact }]),
         )
@@ -107,6 +112,7 @@ impl fmt::Display for Loss {
             Self::Exactly(0) => f.write_str("no messages"),
             Self::Exactly(count) => f.write_str(&plural(*count, "message")),
             Self::AtLeast(count) => write!(f, "at least {}", plural(*count, "message")),
+            Self::Rows(count) => write!(f, "up to {} of tables", plural(*count, "row")),
             Self::Unknown(reason) => write!(f, "an unknown number of messages ({reason})"),
         }
     }

@@ -273,10 +273,17 @@ impl TopicPolicies {
         let limits = |policies: &Self| {
             let rules = policies.backlog;
             let retention = policies.view_retention().unwrap_or(rules.retention);
-            [retention.time_ms, retention.size_bytes, rules.expire_after_ms(), rules.evict_above_bytes()]
-                .map(|limit| limit.unwrap_or(u64::MAX))
+            [
+                retention.time_ms,
+                retention.size_bytes,
+                rules.expire_after_ms(),
+                rules.evict_above_bytes(),
+                policies.subscription_expiry_ms,
+            ]
+            .map(|limit| limit.unwrap_or(u64::MAX))
         };
         limits(self).into_iter().zip(limits(old)).any(|(new, old)| new < old)
+            || old.replication_targets.iter().any(|target| !self.replication_targets.contains(target))
     }
 
     /// Whether retention or compaction keeps entries that no subscription needs.

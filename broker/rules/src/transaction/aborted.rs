@@ -1,9 +1,8 @@
 //! The entries of a topic that belong to aborted transactions. They are remembered until their ledger is deleted.
 
 use geminga_broker_storage::cursor::Holes;
-use geminga_broker_storage::cursor::transactions::{ABORTED_BLOCK, Change, Key, Value};
+use geminga_broker_storage::cursor::transactions::{ABORTED_BLOCK, Change, Key, Value, aborted_blocks};
 use geminga_common::ids::{EntryId, LedgerId, Position};
-use roaring::RoaringBitmap;
 
 #[derive(Default)]
 pub(super) struct Aborted {
@@ -19,7 +18,7 @@ impl Aborted {
 
     pub(super) fn add(&mut self, new: &Holes, changes: &mut Vec<Change>) {
         self.entries.merge(new);
-        for first in new.ledgers().flat_map(blocks) {
+        for first in new.ledgers().flat_map(aborted_blocks) {
             let block = self.entries.slice(first.ledger, first.entry.0..first.entry.0 + ABORTED_BLOCK);
             changes.push((Key::Aborted(first), Some(Value::Aborted(block))));
         }
@@ -29,7 +28,7 @@ impl Aborted {
     pub(super) fn trim(&mut self, first: LedgerId, changes: &mut Vec<Change>) {
         if self.entries.first().is_some_and(|position| position.ledger < first) {
             let deleted = self.entries.ledgers().take_while(|(ledger, _)| *ledger < first);
-            changes.extend(deleted.flat_map(blocks).map(|block| (Key::Aborted(block), None)));
+            changes.extend(deleted.flat_map(aborted_blocks).map(|block| (Key::Aborted(block), None)));
             self.entries.remove_below(Position::new(first, EntryId(0)));
             self.first_known = first;
         }
@@ -41,14 +40,4 @@ pub fn stored(entries: &Holes) -> Vec<Change> {
     let mut changes = Vec::new();
     Aborted::default().add(entries, &mut changes);
     changes
-}
-
-/// The first position of each block that has one of these entries.
-fn blocks((ledger, entries): (LedgerId, &RoaringBitmap)) -> impl Iterator<Item = Position> {
-    let block_from = move |id: u64| {
-        let next = entries.range(u32::try_from(id).ok()?..).next()?;
-        Some(u64::from(next) / ABORTED_BLOCK * ABORTED_BLOCK)
-    };
-    let firsts = std::iter::successors(block_from(0), move |first| block_from(first + ABORTED_BLOCK));
-    firsts.map(move |first| Position::new(ledger, EntryId(first)))
 }

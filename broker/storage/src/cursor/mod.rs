@@ -8,6 +8,7 @@
 //! | [`trim_limit`] | [`DurableFloor`], how far a topic may be trimmed |
 //! | [`record`] | The records in a cursor log's entries, and their encoding |
 //! | [`transactions`] | The state of transactions in a cursor log, and its encoding |
+//! | [`aborted_copy`] | The copy of a topic's aborted entries in the metadata store |
 //! | [`ledger_list`] | The metadata record that lists a cursor log's ledgers |
 //! | [`log_state`] | All cursors of a bundle, with replay and snapshots |
 //! | `topic_cursors` | [`TopicCursors`], the part of one topic, as a backup stores it |
@@ -15,6 +16,7 @@
 //!
 //! Only [`log`] and [`open_cursor_logs`] do I/O.
 
+pub mod aborted_copy;
 pub(crate) mod ack_codec;
 mod id;
 pub mod individual_acks;

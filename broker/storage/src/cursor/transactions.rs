@@ -14,7 +14,8 @@ use super::ack_codec;
 use super::{Batch, CursorId, Holes};
 use crate::codec::{self, DecodeError, Reader};
 use bytes::Bytes;
-use geminga_common::ids::{Position, TransactionId};
+use geminga_common::ids::{EntryId, LedgerId, Position, TransactionId};
+use roaring::RoaringBitmap;
 
 const VERSION: u8 = 1;
 
@@ -52,6 +53,16 @@ pub enum Value {
 
 /// Replaces a value, or deletes it.
 pub type Change = (Key, Option<Value>);
+
+/// The first position of each block that has one of these entries.
+pub fn aborted_blocks((ledger, entries): (LedgerId, &RoaringBitmap)) -> impl Iterator<Item = Position> {
+    let block_from = move |id: u64| {
+        let next = entries.range(u32::try_from(id).ok()?..).next()?;
+        Some(u64::from(next) / ABORTED_BLOCK * ABORTED_BLOCK)
+    };
+    let firsts = std::iter::successors(block_from(0), move |first| block_from(first + ABORTED_BLOCK));
+    firsts.map(move |first| Position::new(ledger, EntryId(first)))
+}
 
 pub(super) fn put_varints(out: &mut Vec<u8>, numbers: &[u64]) {
     numbers.iter().for_each(|number| codec::put_varint(out, *number));
@@ -161,7 +172,6 @@ fn one_of<T: Copy>(r: &mut Reader<'_>, values: &[T]) -> Result<T, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use geminga_common::ids::{EntryId, LedgerId};
     use geminga_common::rng::Rng;
 
     fn examples() -> Vec<(Key, Value, &'static [u8])> {

@@ -58,6 +58,9 @@ impl Tombstones {
             waiting.take_if(|(_, since_ms)| since_ms.saturating_add(rules.tombstone_ms) <= topic.wall_ms());
         Self { expired_below: expired.map_or(START, |(below, _)| below), removes_native: false, waiting }
     }
+
+    /// Removes none.
+    pub(super) const KEPT: Self = Self { expired_below: START, removes_native: false, waiting: None };
 }
 
 /// A complete view that its topic does not list yet.
@@ -66,6 +69,8 @@ pub(super) struct Compacted {
     pub(super) index: BlockIndex,
     /// The number of messages that were dropped.
     pub(super) removed: u64,
+    /// The last entry from which a tombstone was removed.
+    pub(super) last_tombstone: Option<Position>,
 }
 
 fn failed(error: SideError) -> TopicError {
@@ -75,12 +80,12 @@ fn failed(error: SideError) -> TopicError {
 impl Job {
     pub(super) async fn run(self) -> Result<Compacted, TopicError> {
         let _slot = self.context.compactions.acquire().await;
-        let (kept, has_tombstones) = self.select().await?;
+        let Pass { selection, has_tombstones, last_tombstone, .. } = self.select().await?;
         let oldest = self.tombstones.waiting.unwrap_or((self.horizon, self.context.clock.wall_ms()));
         let times = ViewTimes { horizon_ms: self.horizon_ms, tombstones: has_tombstones.then_some(oldest) };
         let mut writer = ViewWriter::new(self.ledgers.create().await.map_err(failed)?, self.horizon, times);
         let mut source = self.source();
-        let mut rewrite = Rewrite { kept, output: Vec::new(), removed: 0 };
+        let mut rewrite = Rewrite { kept: selection.into_kept(), output: Vec::new(), removed: 0 };
         while source.fill().await? {
             rewrite = source.step(rewrite, Rewrite::add).await?;
             for (entry, last_batch_index) in rewrite.output.drain(..) {
@@ -88,15 +93,16 @@ impl Job {
             }
         }
         let (ledger, index) = writer.finish().await.map_err(failed)?;
-        Ok(Compacted { ledger, index, removed: rewrite.removed })
+        Ok(Compacted { ledger, index, removed: rewrite.removed, last_tombstone })
     }
 
-    /// The messages to keep, and whether tombstones may be among them.
-    async fn select(&self) -> Result<(RoaringTreemap, bool), TopicError> {
+    /// Finds the messages to keep.
+    async fn select(&self) -> Result<Pass, TopicError> {
         let mut pass = Pass {
             selection: Selection::new(KEYS_MAX),
             tombstones: self.tombstones,
             has_tombstones: false,
+            last_tombstone: None,
             malformed: None,
         };
         let mut is_needed = true;
@@ -108,13 +114,13 @@ impl Job {
             (is_needed, pass) =
                 in_background(&self.context, move || (pass.selection.end_pass(), pass)).await?;
         }
-        if let Some((first, reason)) = pass.malformed {
+        if let Some((first, reason)) = &pass.malformed {
             tracing::warn!(
                 code = %Code::MESSAGE_UNREADABLE, topic = %self.name, %first, reason,
                 "compaction keeps entries that it cannot unpack"
             );
         }
-        Ok((pass.selection.into_kept(), pass.has_tombstones))
+        Ok(pass)
     }
 
     fn source(&self) -> Source {
@@ -187,6 +193,8 @@ struct Pass {
     tombstones: Tombstones,
     /// A tombstone was too young to be removed.
     has_tombstones: bool,
+    /// The last entry with a tombstone that is removed.
+    last_tombstone: Option<Position>,
     /// The first entry that is malformed, and why.
     malformed: Option<(Position, String)>,
 }
@@ -200,6 +208,9 @@ impl Pass {
         let unpacked = formats.unpack(&read, &mut |nth, message| {
             if let Some(key) = message.key_bytes() {
                 self.has_tombstones |= !may_expire && message.is_tombstone();
+                if may_expire && message.is_tombstone() {
+                    self.last_tombstone = Some(read.position);
+                }
                 self.selection.add(
                     read.indexes().start + u64::from(nth),
                     key,

@@ -18,6 +18,7 @@ use crate::compacted_view::{CompactedView, START};
 use crate::context::Now;
 use crate::part::{Effect, Part, Turn};
 use crate::state::continuation::Resume;
+use crate::subscriptions::{Subscriptions, has_reader_before};
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::compacted::BlockIndex;
 use geminga_broker_storage::managed_ledger::side::{FinishedSide, SideChange};
@@ -58,6 +59,12 @@ enum Phase {
     /// A job is running. Dropping the guard cancels it.
     Running {
         _job: DropGuard,
+    },
+    /// The job has written its view, and the readers of the previous one have yet to be checked.
+    Written {
+        view: Box<Compacted>,
+        horizon: Position,
+        horizon_ms: Option<u64>,
     },
     /// A transaction that replaces or deletes the view is in flight.
     Committing,
@@ -187,24 +194,31 @@ impl Compactor {
         self.phase = Phase::Idle;
         let from = self.uncompacted(topic);
         let now_ms = topic.wall_ms();
+        let tombstones = Tombstones::of(topic);
         let is_due =
             self.progress(topic, horizon).compaction_ms(&topic.policies).is_some_and(|ms| ms <= now_ms);
         if is_due || (is_requested && topic.log.clamp(from) < horizon) {
-            return self.start_job(topic, horizon.max(from), horizon_ms);
+            return self.start_job(topic, horizon.max(from), horizon_ms, tombstones);
         }
         let lag_ms = topic.policies.timed_compaction().map_or(u64::MAX, |it| it.lag_min_ms);
         self.next_ms = now_ms + (lag_ms / 10).clamp(PAUSE_MIN_MS, RETRY_MS);
         if topic.compacted.as_ref().is_some_and(|view| view.summary.horizon <= self.first_kept(topic)) {
             self.discard(topic, false, Reply::channel().0);
         } else if let Some(horizon_ms) = oversized(topic).map(|view| view.summary.times.horizon_ms) {
-            return self.start_job(topic, from, horizon_ms);
+            return self.start_job(topic, from, horizon_ms, tombstones);
         }
         if is_requested {
             self.stats.status = CompactionStatus::Success;
         }
     }
 
-    fn start_job(&mut self, topic: &mut TopicState, horizon: Position, horizon_ms: Option<u64>) {
+    fn start_job(
+        &mut self,
+        topic: &mut TopicState,
+        horizon: Position,
+        horizon_ms: Option<u64>,
+        tombstones: Tombstones,
+    ) {
         let Some(ledgers) = topic.side_factory().filter(|_| !topic.closing) else {
             return self.finish(topic, Err(TopicError::NotReady));
         };
@@ -217,7 +231,7 @@ impl Compactor {
             from: self.uncompacted(topic),
             horizon,
             horizon_ms,
-            tombstones: Tombstones::of(topic),
+            tombstones,
         };
         self.jobs += 1;
         self.started_ms = topic.wall_ms();
@@ -227,7 +241,10 @@ impl Compactor {
             let result = job.run().await;
             resume.run(move |this, topic| {
                 if id == this.jobs && matches!(this.phase, Phase::Running { .. }) {
-                    this.commit(topic, result);
+                    match result {
+                        Ok(view) => this.phase = Phase::Written { view: Box::new(view), horizon, horizon_ms },
+                        Err(error) => this.finish(topic, Err(error)),
+                    }
                 }
             });
         });
@@ -237,15 +254,19 @@ impl Compactor {
         topic.trim_due = true;
     }
 
-    fn commit(&mut self, topic: &mut TopicState, result: Result<Compacted, TopicError>) {
-        match result {
-            Ok(Compacted { ledger, index, removed }) => {
-                let done =
-                    self.resume.reply(move |this, topic, done| this.finish(topic, done.map(|()| removed)));
-                self.replace_view(topic, Some((ledger, index)), done);
-            }
-            Err(error) => self.finish(topic, Err(error)),
+    /// Replaces the view with the one that has been written. A reader that has got a key's value must get its tombstone
+    /// too, so if one has yet to, the view is written again with its tombstones. With Kafka's rules, their age decides.
+    fn commit(&mut self, subs: &Subscriptions, topic: &mut TopicState) {
+        let (view, horizon, horizon_ms) = match std::mem::replace(&mut self.phase, Phase::Idle) {
+            Phase::Written { view, horizon, horizon_ms } => (view, horizon, horizon_ms),
+            other => return self.phase = other,
+        };
+        let Compacted { ledger, index, removed, last_tombstone } = *view;
+        if topic.policies.cleanup.is_none() && last_tombstone.is_some_and(|at| has_reader_before(subs, at)) {
+            return self.start_job(topic, horizon, horizon_ms, Tombstones::KEPT);
         }
+        let done = self.resume.reply(move |this, topic, done| this.finish(topic, done.map(|()| removed)));
+        self.replace_view(topic, Some((ledger, index)), done);
     }
 
     fn replace_view(
@@ -322,6 +343,7 @@ impl Compactor {
 
 impl Part for Compactor {
     fn finish_turn(&mut self, turn: &mut Turn<'_>) -> Option<Effect> {
+        self.commit(turn.subs, turn.topic);
         self.run(turn.topic);
         None
     }

@@ -5,12 +5,14 @@ use crate::expiry_rule::Rule;
 use crate::request::PolicyEffect;
 use crate::state::TopicState;
 use crate::state::continuation::Resume;
-use crate::subscriptions::Subscriptions;
+use crate::subscriptions::{Subscriptions, would_expire};
+use geminga_broker_catalog::clusters::subscription_name;
 use geminga_broker_rules::policies::TopicPolicies;
 use geminga_broker_rules::retention::eviction_target;
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::managed_ledger::Retention;
 use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
 
 /// The limits of the old and the new policies, at the time of the request.
 struct Limits {
@@ -22,6 +24,7 @@ struct Limits {
     expire_before_ms: Option<u64>,
     /// The bytes that an eviction would leave, if the backlog exceeds the new quota.
     evict_to_bytes: Option<u64>,
+    deleted: Vec<SubscriptionName>,
 }
 
 pub(crate) fn start(
@@ -44,11 +47,24 @@ pub(crate) fn start(
             .evict_above_bytes()
             .filter(|limit| backlog_bytes > *limit)
             .map(eviction_target),
+        deleted: deleted(subs, topic, new),
     };
     let resume = topic.resume.clone();
     topic.spawn(format!("policy preview of {}", topic.name), async move {
         reply.send(effect(resume, limits).await)
     });
+}
+
+/// The subscriptions that have been idle for too long, and the replicators to clusters that are no longer named.
+fn deleted(subs: &Subscriptions, topic: &TopicState, new: &TopicPolicies) -> Vec<SubscriptionName> {
+    let removed =
+        topic.policies.replication_targets.iter().filter(|it| !new.replication_targets.contains(it));
+    let replicators: Vec<_> = removed.filter_map(|target| subscription_name(target)).collect();
+    let deleted = subs.iter().filter(|sub| {
+        replicators.contains(&sub.name)
+            || new.subscription_expiry_ms.is_some_and(|ms| would_expire(sub, ms, topic.wall_ms()))
+    });
+    deleted.map(|sub| sub.name.clone()).collect()
 }
 
 /// Like [`Rule::under`], and also for the retentions that keep everything and nothing.
@@ -77,5 +93,10 @@ async fn effect(topic: Resume<()>, limits: Limits) -> Result<PolicyEffect, Topic
     let new_floor = limits.floor.map(|floor| expired_below.map_or(floor, |below| floor.max(below)));
     let old = expired::find(topic.clone(), limits.old, limits.floor.unwrap_or(limits.end)).await?;
     let new = expired::find(topic, limits.new, new_floor.unwrap_or(limits.end)).await?;
-    Ok(PolicyEffect { removed: new.index.saturating_sub(old.index), start: new.position, expired_below })
+    Ok(PolicyEffect {
+        removed: new.index.saturating_sub(old.index),
+        start: new.position,
+        expired_below,
+        deleted: limits.deleted,
+    })
 }

@@ -132,6 +132,13 @@ async fn read_native(
     Ok(entries.into_iter().zip(kept).map(|(read, kept)| CompactedEntry { read, kept }).collect())
 }
 
+/// Whether a reader of the view has got messages, but has yet to get the entry at a position.
+pub(crate) fn has_reader_before(subs: &Subscriptions, at: Position) -> bool {
+    subs.iter().any(|sub| {
+        sub.reads_compacted && sub.counters.messages_out > 0 && sub.dispatcher.read_position() <= at
+    })
+}
+
 /// Whether the subscription's active consumer gets renumbered batches.
 pub(super) fn renumbers(sub: &Subscription) -> bool {
     let active = || sub.consumers.get(&sub.dispatcher.active_consumer()?);

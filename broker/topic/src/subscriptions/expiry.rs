@@ -50,6 +50,12 @@ fn can_expire(name: &SubscriptionName, properties: &BTreeMap<String, String>, is
         && !is_reserved(name)
 }
 
+/// Whether a subscription would be deleted now, if it expired after `after_ms`.
+pub(crate) fn would_expire(sub: &Subscription, after_ms: u64, now_ms: u64) -> bool {
+    sub.idle.since_ms.is_some_and(|since| since.saturating_add(after_ms) <= now_ms)
+        && can_expire(&sub.name, &sub.properties, sub.replicated)
+}
+
 /// Tracks the idle times of a topic's subscriptions.
 pub(crate) struct Expiry {
     not_before: Mono,

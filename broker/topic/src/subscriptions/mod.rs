@@ -71,10 +71,11 @@ pub(crate) mod work;
 
 pub(crate) use acks::expire_all;
 pub(crate) use attach::{create_initial, subscribe};
+pub(crate) use compacted_reader::has_reader_before;
 pub(crate) use delivery::Delivery;
 pub(crate) use drops::drop_undelivered;
-pub(crate) use expiry::Expiry;
 pub use expiry::expiry_ms;
+pub(crate) use expiry::{Expiry, would_expire};
 pub(crate) use followers::follow_retention;
 pub(crate) use persist::persist_all;
 pub(crate) use queries::{last_message, snapshot};

@@ -1,5 +1,6 @@
 //! Passes requests to a topic's buffer and coordinator, and carries out their effects.
 
+use super::aborted_copy::{self, AbortedCopy};
 use super::jobs;
 use crate::context::Now;
 use crate::indexed::bounds;
@@ -17,9 +18,10 @@ use geminga_broker_rules::transaction::{
 };
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::cursor::transactions::{Key, Value};
-use geminga_broker_storage::cursor::{AttachmentKey, Attachments};
+use geminga_broker_storage::cursor::{self, AttachmentKey, Attachments};
 use geminga_common::clock::Mono;
 use geminga_common::error::Code;
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::tasks::OnFailure;
 use std::mem::take;
 use tokio_util::sync::DropGuard;
@@ -50,6 +52,7 @@ pub(crate) struct Transactions {
     coordinator: Option<Box<Coordinator<Waiter>>>,
     poll_ms: Option<u64>,
     is_polling: bool,
+    aborted_copy: AbortedCopy,
     /// Cancels the jobs when the topic ends.
     jobs: Option<DropGuard>,
     resume: Resume<Self>,
@@ -57,7 +60,14 @@ pub(crate) struct Transactions {
 
 impl Transactions {
     pub(crate) fn new(resume: Resume<Self>) -> Self {
-        Self { coordinator: None, poll_ms: None, is_polling: false, jobs: None, resume }
+        Self {
+            coordinator: None,
+            poll_ms: None,
+            is_polling: false,
+            aborted_copy: AbortedCopy::default(),
+            jobs: None,
+            resume,
+        }
     }
 
     pub(crate) fn recover(&mut self, topic: &mut TopicState, StoredState(mut stored): StoredState) {
@@ -67,6 +77,7 @@ impl Transactions {
             self.coordinator = Some(Box::new(Coordinator::recover(id.into(), stored, topic.wall_ms())));
         }
         if !of_buffer.is_empty() {
+            self.aborted_copy.is_stale = of_buffer.iter().any(|(key, _)| matches!(key, Key::Aborted(_)));
             topic.transactions = Some(Box::new(Buffer::recover(of_buffer, topic.log.end())));
             self.poll_ms = Some(0);
         }
@@ -201,10 +212,38 @@ impl Transactions {
         if let Some(buffer) = &mut topic.transactions {
             buffer.trim(topic.log.first_position().ledger);
             let output = take(&mut buffer.output);
+            self.aborted_copy.is_stale |=
+                output.changes.iter().any(|(key, _)| matches!(key, Key::Aborted(_)));
             transactional::persist_commits(subs, topic)?;
             self.store(subs, topic, output, |_, topic| topic.transactions.as_mut().map(|it| &mut it.output));
         }
+        self.copy_aborted(topic);
         Ok(())
+    }
+
+    /// When the aborted entries must be copied to the metadata store, in milliseconds since 1970.
+    fn copy_due_ms(&self, topic: &TopicState) -> Option<u64> {
+        self.aborted_copy.due_ms().filter(|_| keeps_copy(topic))
+    }
+
+    fn copy_aborted(&mut self, topic: &TopicState) {
+        let now_ms = topic.wall_ms();
+        if self.copy_due_ms(topic).is_none_or(|due_ms| due_ms > now_ms) {
+            return;
+        }
+        let copy = topic.transactions.as_ref().and_then(|it| cursor::aborted_copy::encode(it.aborted()));
+        self.aborted_copy.started(copy.as_ref(), now_ms);
+        let context = topic.context.clone();
+        let resume = self.resume.clone();
+        let name = topic.name.clone();
+        let id = topic.log.topic_id();
+        self.spawn(topic, async move {
+            let stored = aborted_copy::store(&context, (&name, id), copy).await;
+            if let Err(error) = &stored {
+                tracing::debug!(topic = %name, %error, "cannot copy the list of aborted entries; retrying");
+            }
+            resume.run(move |this, _| this.aborted_copy.finished(stored.is_ok()));
+        });
     }
 
     /// Queues an output's changes. When they are durable, its effects become immediate effects of `target`.
@@ -281,16 +320,22 @@ impl Transactions {
     }
 }
 
+fn keeps_copy(topic: &TopicState) -> bool {
+    !topic.closing && topic.context.level.allows(Level::SAFE_DEFAULTS)
+}
+
 impl Part for Transactions {
     fn finish_turn(&mut self, turn: &mut Turn<'_>) -> Option<Effect> {
         self.run_due(turn.subs, turn.topic).err().map(Effect::Fail)
     }
 
     fn deadline(&self, turn: &Turn<'_>, now: Now) -> Option<Mono> {
-        turn.wall_deadline(self.wake_ms(), now)
+        turn.wall_deadline(self.wake_ms().into_iter().chain(self.copy_due_ms(turn.topic)).min(), now)
     }
 
     fn is_busy(&self, turn: &mut Turn<'_>) -> bool {
-        self.is_coordinating() || turn.topic.has_open_transactions()
+        self.is_coordinating()
+            || turn.topic.has_open_transactions()
+            || (self.aborted_copy.is_pending() && keeps_copy(turn.topic))
     }
 }

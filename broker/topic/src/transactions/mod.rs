@@ -4,8 +4,10 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `driver` | passes requests to the state machines and carries out their effects |
+//! | `aborted_copy` | the second copy of the aborted entries |
 //! | `jobs` | the work that runs on other tasks |
 
+pub(crate) mod aborted_copy;
 mod driver;
 mod jobs;
 

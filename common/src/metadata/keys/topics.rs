@@ -1,6 +1,7 @@
 //! The keys of topics, with their settings and schemas.
 
 use super::{Keys, topic_of_segments, topic_segment};
+use crate::ids::TopicId;
 use crate::metadata::Record;
 use crate::names::{Bundle, NamespaceName, TopicName, percent_encode, topic_hash};
 
@@ -131,6 +132,18 @@ impl Keys {
     #[must_use]
     pub fn all_topics_prefix(&self) -> String {
         self.at(format_args!("t/"))
+    }
+
+    /// The key of the copy of a topic's aborted entries.
+    #[must_use]
+    pub fn aborted_copy(&self, namespace: &NamespaceName, topic: TopicId) -> String {
+        format!("{}{:020}", self.aborted_copies_prefix(namespace), topic.0)
+    }
+
+    /// The prefix of a namespace's [`Self::aborted_copy`] keys.
+    #[must_use]
+    pub fn aborted_copies_prefix(&self, namespace: &NamespaceName) -> String {
+        self.at(format_args!("ab/{namespace}/"))
     }
 
     /// The key of the counter from which brokers reserve topic ids, a block at a time.

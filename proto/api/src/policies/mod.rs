@@ -31,6 +31,17 @@ pub struct Policy {
     shape: Shape,
 }
 
+/// The policies whose change can drop stored messages at once.
+pub const DROPPING: &[&str] = &[
+    "retention",
+    "message-ttl",
+    "backlog-quota",
+    "backlog-age-quota",
+    "subscription-expiry",
+    "replication",
+    "table",
+];
+
 /// The messages that a change of a policy would drop at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyLoss {
@@ -38,6 +49,8 @@ pub struct PolicyLoss {
     pub messages: u64,
     /// If false, the number is a lower bound.
     pub exact: bool,
+    /// All rows of the Iceberg tables that would lose their oldest ones.
+    pub rows: u64,
 }
 
 /// The request that removes a policy.
@@ -76,7 +89,7 @@ impl Policy {
     /// Whether setting or removing it can drop stored messages at once.
     #[must_use]
     pub fn may_drop_messages(&self) -> bool {
-        self.quota_type.is_some() || ["retention", "message-ttl"].contains(&self.name)
+        DROPPING.contains(&self.name)
     }
 
     /// Its value in the answer to a read. `None` if it is not set.

@@ -35,7 +35,8 @@ fn the_table_has_exactly_the_enforced_policies() {
 fn a_bare_value_goes_to_the_first_field_that_accepts_it() {
     for (text, time, size) in [
         ("7d", 10_080, -1),
-        ("10M", -1, 10),
+        ("10MiB", -1, 10),
+        ("size=10M", -1, 10),
         ("10m", 10, -1),
         ("1GB 1h", 60, 954),
         ("size=1GiB,time=1h", 60, 1024),
@@ -54,6 +55,7 @@ fn a_bare_value_goes_to_the_first_field_that_accepts_it() {
 fn a_doubtful_value_is_refused() {
     for (name, text, reason) in [
         ("retention", "3600", "not a duration"),
+        ("retention", "1M", "a time or a size"),
         ("retention", "30s", "not a multiple of 1m"),
         ("retention", "tim=1h", "no field 'tim'"),
         ("retention", "time=1h time=2h", "twice"),

@@ -11,10 +11,12 @@ use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::{duration, parse_duration, plural, size, text, time};
 use anyhow::Result;
+use geminga_api::policies::POLICIES;
 use geminga_api::tables::{TableLag, TablePolicy, TableStatus};
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
 use reqwest::{Method, StatusCode};
+use serde_json::json;
 use std::time::Duration;
 
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -25,6 +27,8 @@ pub enum TopicVerb {
         name: Topic,
         #[command(flatten)]
         settings: Settings,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Stop copying. The table stays, and continues when it is enabled again.
     Disable(Topic),
@@ -47,6 +51,8 @@ pub enum NamespaceVerb {
         name: Namespace,
         #[command(flatten)]
         settings: Settings,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Stop copying. The tables stay.
     Disable(Namespace),
@@ -74,21 +80,42 @@ fn parse_retention(text: &str) -> Result<u32, String> {
 }
 
 impl Settings {
-    async fn store(
-        self,
-        client: &Client,
-        owner: Resource,
-        current: Option<TablePolicy>,
-        enabled: bool,
-    ) -> Result<()> {
+    fn applied_to(self, current: Option<TablePolicy>, enabled: bool) -> TablePolicy {
         let current = current.unwrap_or_default();
-        let policy = TablePolicy {
+        TablePolicy {
             enabled,
             commit_interval_seconds: self.commit_interval.unwrap_or(current.commit_interval_seconds),
             retention_seconds: self.retention.map_or(current.retention_seconds, u64::from),
-        };
-        client.write(Method::POST, &owner.at("table"), &policy).await
+        }
     }
+
+    /// Enables the tables of `owner`, and asks first if the retention drops rows. Returns false after a dry run.
+    async fn enable(
+        self,
+        session: &Session,
+        owner: Resource,
+        current: Option<TablePolicy>,
+        consent: Consent,
+    ) -> Result<bool> {
+        let client = &session.client;
+        let policy = self.applied_to(current, true);
+        let mut loss = Loss::Exactly(0);
+        if let Some(row) = POLICIES.iter().find(|it| it.name == "table" && self.retention.is_some()) {
+            loss = Loss::of_policy(client, owner.clone(), row, Some(&json!(policy))).await?;
+        }
+        let action = format!("keep the rows of {} for {}", owner.label, seconds(policy.retention_seconds));
+        if consent.dry_run {
+            return consent.run(session, &action, loss, async { Ok(()) }).await.map(|()| false);
+        }
+        if loss != Loss::Exactly(0) {
+            consent.confirm(session, &format!("{action} and drop {loss}"))?;
+        }
+        store(client, owner, policy).await.map(|()| true)
+    }
+}
+
+async fn store(client: &Client, owner: Resource, policy: TablePolicy) -> Result<()> {
+    client.write(Method::POST, &owner.at("table"), &policy).await
 }
 
 pub(super) fn lag(lag: &TableLag) -> String {
@@ -143,10 +170,12 @@ impl TopicVerb {
         let topic = &name.topic;
         let table = table_of(topic);
         let status: TableStatus = client.get(&table).await?;
-        let disable = || Settings::default().store(client, name.resource(), status.policy, false);
+        let disable = || store(client, name.resource(), Settings::default().applied_to(status.policy, false));
         match &self {
-            Self::Enable { settings, .. } => {
-                settings.store(client, name.resource(), status.policy, true).await?;
+            Self::Enable { settings, consent, .. } => {
+                if !settings.enable(session, name.resource(), status.policy, *consent).await? {
+                    return Ok(());
+                }
                 let created = client.call(Method::PUT, &table).await;
                 created.map_err(|error| {
                     error.context(
@@ -176,8 +205,8 @@ impl TopicVerb {
                 let drop = async {
                     disable().await?;
                     let dropped = client.call(Method::DELETE, &table).await;
-                    if dropped.is_err() && status.policy.is_some_and(|policy| policy.enabled) {
-                        Settings::default().store(client, name.resource(), status.policy, true).await?;
+                    if let Some(policy) = status.policy.filter(|policy| policy.enabled && dropped.is_err()) {
+                        store(client, name.resource(), policy).await?;
                     }
                     dropped
                 };
@@ -194,17 +223,18 @@ fn no_table(topic: &TopicName) -> anyhow::Error {
 }
 
 impl NamespaceVerb {
-    pub(super) async fn run(self, Session { client, out }: &Session) -> Result<()> {
-        let (name, settings, enabled) = match self {
-            Self::Enable { name, settings } => (name, settings, true),
-            Self::Disable(name) => (name, Settings::default(), false),
-        };
-        let current = client.get_json_or_text(&name.resource().at("table")).await?;
-        settings.store(client, name.resource(), serde_json::from_value(current).ok(), enabled).await?;
-        out.done(format_args!(
-            "{} tables for namespace {}.",
-            if enabled { "Enabled" } else { "Disabled" },
-            name.namespace
-        ))
+    pub(super) async fn run(self, session: &Session) -> Result<()> {
+        let Session { client, out } = session;
+        let (Self::Enable { name, .. } | Self::Disable(name)) = &self;
+        let current =
+            serde_json::from_value(client.get_json_or_text(&name.resource().at("table")).await?).ok();
+        if let Self::Enable { settings, consent, .. } = &self {
+            if !settings.enable(session, name.resource(), current, *consent).await? {
+                return Ok(());
+            }
+            return out.done(format_args!("Enabled tables for namespace {}.", name.namespace));
+        }
+        store(client, name.resource(), Settings::default().applied_to(current, false)).await?;
+        out.done(format_args!("Disabled tables for namespace {}.", name.namespace))
     }
 }

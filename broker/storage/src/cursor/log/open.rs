@@ -103,6 +103,7 @@ async fn replayed_or_salvaged(
         }
         Err(error) => return Err(error),
     };
+    salvage::add_aborted(deps, bundle, &mut cursors).await?;
     salvage::add_lost_cursors(deps, bundle, &mut cursors).await?;
     Ok(cursors)
 }

@@ -6,6 +6,7 @@
 //! - If the log has a gap, or its snapshot is incomplete, no position can be trusted. Every subscription
 //!   whose name survives restarts at its topic's earliest message.
 //! - The aborted entries and open transactions whose records survive are kept, so that those entries stay hidden.
+//!   The other aborted entries come from their copy in the metadata store.
 //! - In both cases whole subscriptions may be gone. So every topic of the bundle gets the [`LOST_CURSORS`]
 //!   subscription at its earliest message. While that exists, new durable subscriptions start at its
 //!   position.
@@ -15,6 +16,7 @@
 
 use super::deps::Deps;
 use super::parts::Joiner;
+use crate::cursor::aborted_copy;
 use crate::cursor::id::CursorId;
 use crate::cursor::log_state::Cursors;
 use crate::cursor::record::{self, AttachmentKey, Cursor, CursorImage, Record};
@@ -27,7 +29,7 @@ use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position, TopicId};
-use geminga_common::metadata::MetaError;
+use geminga_common::metadata::{MetaError, list_all};
 use geminga_common::names::{Bundle, SubscriptionName};
 use std::collections::BTreeMap;
 
@@ -182,6 +184,24 @@ pub(super) async fn add_lost_cursors(
          all messages, and new subscriptions start at its position. Delete it on each topic once all \
          subscribers have reconnected"
     );
+    Ok(())
+}
+
+/// Adds the aborted entries that the metadata store has for the topics of the bundle.
+pub(super) async fn add_aborted(
+    deps: &Deps,
+    bundle: &Bundle,
+    cursors: &mut Cursors,
+) -> Result<(), MetaError> {
+    let copies = list_all(&*deps.metadata, &deps.keys.aborted_copies_prefix(&bundle.namespace)).await?;
+    let copies: BTreeMap<_, _> = copies.into_iter().map(|copy| (copy.key, copy.value)).collect();
+    for topic in topics_of(deps, bundle).await? {
+        if let Some(copy) = copies.get(&deps.keys.aborted_copy(&bundle.namespace, topic))
+            && let Err(error) = aborted_copy::restore(cursors, topic, copy)
+        {
+            tracing::warn!(code = %Code::RECORD_UNREADABLE, %bundle, %error, "cannot restore a topic's aborted entries");
+        }
+    }
     Ok(())
 }
 
