@@ -56,6 +56,12 @@ pub const RETRY_PREFIX: &str = "%RETRY%";
 /// With a group's name, the topic of a RocketMQ group's dead letters.
 pub const DEAD_LETTER_PREFIX: &str = "%DLQ%";
 
+/// The end of the name that Pulsar's clients give to a dead-letter topic by default.
+pub const DEAD_LETTER_SUFFIX: &str = "-DLQ";
+
+/// The message property in which Pulsar's clients record the topic that a dead letter came from.
+pub const ORIGIN_PROPERTY: &str = "REAL_TOPIC";
+
 /// The subscription of an AMQP queue. It never expires.
 pub const AMQP_SUBSCRIPTION: &str = "__amqp";
 
@@ -69,6 +75,16 @@ pub const TABLE_SUBSCRIPTION: &str = "__geminga-table";
 #[must_use]
 pub fn is_copying(subscription: &str) -> bool {
     subscription == TABLE_SUBSCRIPTION || crate::clusters::is_replicator(subscription)
+}
+
+/// The start of a redrive's producer name. An id follows, and then `:` and a subscription if only that one gets the messages.
+/// No client may use it.
+pub const REDRIVE_PRODUCER: &str = "geminga-redrive-";
+
+/// The only subscription that gets the messages of a producer with this name.
+#[must_use]
+pub fn addressee(producer: &str) -> Option<&str> {
+    Some(producer.strip_prefix(REDRIVE_PRODUCER)?.split_once(':')?.1)
 }
 
 /// The name of the consumer that stands for all clients of an NSQ channel or RocketMQ group.

@@ -187,6 +187,11 @@ pub trait EntryFormat: Send + Sync {
         None
     }
 
+    /// The only subscription that gets the entry. It is called for each delivery, so it must not parse other entries.
+    fn addressee<'a>(&self, _payload: &'a Bytes) -> Option<&'a str> {
+        None
+    }
+
     /// Whether this format's clients use registry serializers, whose values start with a schema id.
     fn has_schema_ids(&self) -> bool {
         false
@@ -403,6 +408,12 @@ impl EntryFormats {
     /// See [`EntryInfo::deliver_at_ms`]. Only native entries can have one.
     pub fn delivery_time(&self, read: &ReadEntry) -> Option<u64> {
         (read.entry.header.kind == NATIVE).then(|| self.inspect(read, false)?.deliver_at_ms)?
+    }
+
+    /// Whether a redrive has stored the entry for another subscription. A reader without one passes `None`.
+    pub fn is_for_another(&self, read: &ReadEntry, subscription: Option<&str>) -> bool {
+        let addressee = || self.of(NATIVE).ok()?.addressee(&read.entry.payload);
+        read.entry.header.kind == NATIVE && addressee().is_some_and(|name| Some(name) != subscription)
     }
 
     /// See [`EntryFormat::mixes_keys`]. The entry must have been converted.

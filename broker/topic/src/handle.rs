@@ -167,6 +167,17 @@ impl TopicHandle {
         index.await
     }
 
+    /// The bytes of entries by which the backlog can grow within its quota, if it has one.
+    pub async fn room_under_quota(&self) -> Result<Option<u64>, TopicError> {
+        let room = self.with_subscriptions(|subs, topic, reply| {
+            let log = &topic.log;
+            let backlog =
+                subs.lowest_floor().map_or(0, |floor| log.size_between(log.settle(floor), log.end()));
+            reply.send(Ok(topic.policies.backlog.size.map(|quota| quota.limit.saturating_sub(backlog))));
+        });
+        room.await
+    }
+
     /// Deletes the topic, unless it has a subscription or a client.
     pub async fn delete_if_unused(&self) -> Result<(), TopicError> {
         if self.with_subscriptions(|subs, _, reply| reply.send(Ok(subs.iter().next().is_some()))).await? {

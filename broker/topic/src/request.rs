@@ -71,6 +71,17 @@ impl ProducerSpec {
     }
 }
 
+/// How long the placeholder subscription keeps messages, unless another subscription replaces it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Keep {
+    /// Until seven days after the last of them.
+    ForAWeek,
+    /// Until it expires like any subscription.
+    UntilClaimed,
+    /// It never expires.
+    DeadLetters,
+}
+
 /// A producer that the topic has accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Admitted {

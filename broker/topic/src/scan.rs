@@ -21,12 +21,14 @@ impl LogScan {
         Self { topic, next: from, end }
     }
 
-    /// Like [`Self::next`], without the entries of aborted transactions.
+    /// Like [`Self::next`], without the entries of aborted transactions, and those that are for one subscription.
     pub(crate) async fn next_committed(&mut self) -> Result<Vec<ReadEntry>, TopicError> {
         loop {
             let mut entries = self.next().await?;
             let committed = self.topic.ask(|topic, reply| {
-                entries.retain(|entry| !topic.is_aborted(entry.position));
+                entries.retain(|entry| {
+                    !topic.is_aborted(entry.position) && !topic.context.formats.is_for_another(entry, None)
+                });
                 reply.send(Ok(entries));
             });
             let committed = committed.await?;

@@ -205,14 +205,20 @@ impl TopicState {
 
     /// The last entry that a reader can receive now.
     pub(crate) fn last_committed(&self) -> Option<Position> {
-        let Some(buffer) = &self.transactions else {
+        if self.transactions.is_none() {
             // The view of a rebuilt topic may reach beyond its log.
             let last = self.log.last_confirmed()?;
             let is_in_view_only = self.compacted.is_some() && !self.log.holds(last);
             return is_in_view_only.then(|| self.log.previous_position(last)).flatten().or(Some(last));
-        };
-        let mut last = self.log.previous_position(self.stable_end())?;
-        while let Some(first) = buffer.aborted().run_start(last) {
+        }
+        self.committed_before(self.stable_end())
+    }
+
+    /// The last entry before a position that is not aborted.
+    pub(crate) fn committed_before(&self, position: Position) -> Option<Position> {
+        let mut last = self.log.previous_position(position)?;
+        while let Some(first) = self.transactions.as_ref().and_then(|buffer| buffer.aborted().run_start(last))
+        {
             last = self.log.previous_position(first)?;
         }
         Some(last)

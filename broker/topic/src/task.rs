@@ -8,6 +8,7 @@
 mod admin;
 pub mod non_persistent;
 mod parts;
+mod placeholder;
 
 use super::compaction::{self, Compactor};
 use super::context::{Now, TopicContext};
@@ -20,7 +21,7 @@ use super::list_waits::ListWaits;
 use super::log::TopicLog;
 use super::message::Message;
 use super::offloader::Offloader;
-use super::publisher::{Publisher, SnapshotStore, append_batch, publish_allowed};
+use super::publisher::{Publisher, SnapshotStore, append_batch};
 use super::quota_rollover::QuotaRollover;
 use super::request::{Admitted, Attach, ConsumerRequest, ProducerSpec};
 use super::retention::Retention;
@@ -424,7 +425,9 @@ impl TopicTask {
         let topic = &mut self.topic;
         let subs = &mut self.subscriptions;
         match message {
-            Message::Publish(publish) => publish_allowed(&mut self.parts.publisher, topic, publish),
+            Message::Publish(publish) => {
+                placeholder::publish(&mut self.parts.publisher, subs, topic, &self.mailbox, publish)
+            }
             Message::Append(append) => append_batch(&mut self.parts.publisher, topic, *append),
             Message::Log(event) => {
                 topic.log.on_event(event, &mut self.outputs);
@@ -645,7 +648,11 @@ impl TopicTask {
         }
         let topic = &mut self.topic;
         match output {
-            ml::Output::Appended { first, count } => self.parts.publisher.appended(topic, first, count),
+            ml::Output::Appended { first, count } => {
+                for (producer, entries) in self.parts.publisher.appended(topic, first, count) {
+                    subscriptions::addressed::stored(&mut self.subscriptions, topic, &producer, &entries);
+                }
+            }
             ml::Output::AppendFailed { count, error } => {
                 self.parts.publisher.append_failed(topic, count, &error)
             }

@@ -124,6 +124,9 @@ pub struct RedriveRequest {
     pub limit: Option<u32>,
     /// The topic to publish to. By default, each message goes to the topic in its property `REAL_TOPIC`.
     pub to: Option<String>,
+    /// The only subscription that gets the copies. By default, the one that has failed each message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to_subscription: Option<String>,
     /// Only counts the messages.
     pub dry_run: bool,
     /// `next` of the previous answer.
@@ -140,6 +143,9 @@ pub struct RedriveResult {
     pub redriven: BTreeMap<String, u64>,
     /// The number of matching messages that stay, for each reason.
     pub skipped: BTreeMap<String, u64>,
+    /// The bytes that each destination with a backlog quota can still take.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rooms: BTreeMap<String, u64>,
     /// The value of `from` that continues; null after the last message.
     pub next: Option<String>,
 }

@@ -26,3 +26,7 @@ pub struct PublishResult {
     pub context: Option<String>,
     pub schema_version: i64,
 }
+
+/// The start of the producer names of `geminga produce` and the console. A topic without subscriptions and retention keeps
+/// their messages for seven days.
+pub const OPERATOR_PRODUCER: &str = "geminga-produce-";

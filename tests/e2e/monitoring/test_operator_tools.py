@@ -262,7 +262,8 @@ def test_redrive_parts_of_batches_in_partitions(context):
     expect(redrive(context, dead_letters, id=left[1]["id"]), (0, {}), "by id again")
     redriven, skipped = redrive(context, dead_letters)
     expect((redriven, len(skipped), values(pages(context, path))), (39, 3, [b"stays"] * 3), "the rest")
-    expect(sorted(int(value) for _, value in context.read(topic)), list(range(60)), "the copies")
+    consumer = context.subscribe(topic, "keep")
+    expect(sorted(int(receive(consumer).data()) for _ in range(60)), list(range(60)), "the copies")
     expect(redrive(context, dead_letters, to=topic), (3, {}), "with a destination")
 
 

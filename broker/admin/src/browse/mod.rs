@@ -7,9 +7,11 @@
 //! | `scan` | walks through the messages of one partition within a budget |
 //! | `page` | one page of messages of one partition |
 //! | `newest` | merges the newest messages of several partitions |
+//! | `destination` | the partition and the subscription that get the copy of a dead letter |
 //! | `redrive` | publishes the dead letters of one partition and acknowledges them |
 
 mod cursor;
+mod destination;
 mod newest;
 mod page;
 mod redrive;
@@ -17,6 +19,7 @@ mod scan;
 mod selection;
 
 pub(crate) use cursor::Cursor;
+pub(crate) use destination::Rooms;
 pub(crate) use newest::Newest;
 pub(crate) use page::{PAGE_BYTES_MAX, PageRequest, Start, read_page};
 pub(crate) use redrive::{Redrive, Redriven, RunningRedrives};

@@ -2,6 +2,7 @@
 //! its copy is durable, so a failure can repeat a message but never lose it.
 
 use super::cursor::Cursor;
+use super::destination::{Destination, Destinations, GRPC_ORIGIN, REAL_SUBSCRIPTION, ReadStats, Rooms};
 use super::page::PAGE_BYTES_MAX;
 use super::scan::{Found, Scan};
 use super::selection::Selection;
@@ -9,8 +10,7 @@ use crate::api::{ApiError, ApiFuture, Target};
 use crate::backend::Backend;
 use crate::response::{RestError, RestResult};
 use geminga_api::RedriveResult;
-use geminga_broker_auth::{Permission, Resource, TopicOperation};
-use geminga_broker_catalog::NamespaceError;
+use geminga_broker_catalog::reserved::{ORIGIN_PROPERTY, REDRIVE_PRODUCER};
 use geminga_broker_gateway::Session;
 use geminga_broker_schema::{SchemaData, SchemaVersion};
 use geminga_broker_storage::cursor::state::BATCH_WORDS_MAX;
@@ -23,6 +23,7 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::pulsar::{KeyValue, MessageMetadata};
 use parking_lot::Mutex;
+use prost::Message as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,15 +32,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The property in which clients record the topic that a dead letter came from.
-const REAL_TOPIC: &str = "REAL_TOPIC";
 /// The property that names the dead letter of which a message is a copy.
 const REDRIVEN_FROM: &str = "REDRIVEN_FROM";
 /// The properties with which clients count retries. A copy lacks them, so that its retries start again.
-const RETRY_PROPERTIES: [&str; 7] = [
-    REAL_TOPIC,
+const RETRY_PROPERTIES: [&str; 9] = [
+    ORIGIN_PROPERTY,
     REDRIVEN_FROM,
-    "REAL_SUBSCRIPTION",
+    REAL_SUBSCRIPTION,
+    GRPC_ORIGIN,
+    "rocketmq.system.reconsumed",
     "ORIGIN_MESSAGE_ID",
     "ORIGIN_MESSAGE_IDY_TIME",
     "RECONSUMETIMES",
@@ -78,7 +79,10 @@ pub(crate) struct Redrive {
     pub(crate) is_single: bool,
     pub(crate) limit: usize,
     pub(crate) to: Option<TopicName>,
+    pub(crate) to_subscription: Option<SubscriptionName>,
+    pub(crate) rooms: Rooms,
     pub(crate) is_dry_run: bool,
+    pub(crate) read_stats: ReadStats,
     /// Acknowledges messages, even if the partition has moved since they were read.
     pub(crate) record: Box<dyn Fn(Vec<Redriven>) -> ApiFuture<'static, ()> + Send + Sync>,
 }
@@ -89,9 +93,23 @@ impl Redrive {
         let (letters, mut result) = self.select().await?;
         // The messages for each destination, in their order.
         let mut groups: BTreeMap<_, Vec<Found>> = BTreeMap::new();
-        let mut exists = BTreeMap::new();
+        let mut destinations = Destinations {
+            backend: &self.backend,
+            session: &self.session,
+            read_stats: &self.read_stats,
+            source: &self.topic,
+            to: self.to.as_ref(),
+            to_subscription: self.to_subscription.as_ref(),
+            rooms: self.rooms.clone(),
+            known: BTreeMap::new(),
+        };
         for letter in letters {
-            match self.destination(&letter, &mut exists).await? {
+            let copy = self.copy(&letter);
+            let found = match self.defect(&letter, &copy) {
+                Some(reason) => Err(reason),
+                None => destinations.find(&letter, copy.metadata.encoded_len() + copy.payload.len()).await?,
+            };
+            match found {
                 Ok(to) => groups.entry(to).or_default().push(letter),
                 Err(reason) => *result.skipped.entry(reason).or_default() += 1,
             }
@@ -107,21 +125,24 @@ impl Redrive {
             for run in letters.chunk_by(|a, b| schema_of(a) == schema_of(b)) {
                 let sent = if self.is_dry_run { Ok(run.len()) } else { self.publish(&to, run, until).await };
                 let sent = sent.map_err(|error| {
-                    let reason =
-                        format!("cannot redrive to {to}: {}. Repeat the request to continue", error.reason);
+                    let reason = format!(
+                        "cannot redrive to {}: {}. Repeat the request to continue",
+                        to.topic, error.reason
+                    );
                     RestError::new(error.status, reason)
                 })?;
-                *result.redriven.entry(to.to_string()).or_default() += sent as u64;
+                *result.redriven.entry(to.topic.to_string()).or_default() += sent as u64;
                 left -= sent;
                 if left > 0 && !self.is_dry_run && Instant::now() >= until {
                     // The next request scans the same messages, without those that are now acknowledged.
                     let scanned = result.redriven.values().sum();
                     let next = Some(self.from.to_string());
-                    return Ok(RedriveResult { scanned, next, skipped: BTreeMap::new(), ..result });
+                    let rooms = self.rooms.clone();
+                    return Ok(RedriveResult { scanned, next, rooms, skipped: BTreeMap::new(), ..result });
                 }
             }
         }
-        Ok(result)
+        Ok(RedriveResult { rooms: destinations.rooms, ..result })
     }
 
     /// Creates the subscription if it is missing, and marks it so that it does not expire.
@@ -179,48 +200,12 @@ impl Redrive {
         Ok((letters, RedriveResult { scanned: scan.scanned, next, ..Default::default() }))
     }
 
-    /// The topic for a message. The inner error is the reason to skip it.
-    async fn destination(
-        &self,
-        letter: &Found,
-        exists: &mut BTreeMap<TopicName, bool>,
-    ) -> RestResult<Result<TopicName, String>> {
-        let named = letter.message.metadata.properties.iter().find(|property| property.key == REAL_TOPIC);
-        let to = self.to.clone().or_else(|| TopicName::parse(&named?.value).ok());
-        let Some(to) = to else { return Ok(Err(format!("the property {REAL_TOPIC} names no topic"))) };
-        let may_produce =
-            self.session.allows(Permission::Topic(TopicOperation::Produce), &Resource::Topic(to.clone()));
-        let reason = if let Some(reason) = &letter.unreadable {
-            format!("the message cannot be read: {reason}")
-        } else if self.to.is_none() && to.tenant() != self.topic.tenant() {
-            // Any producer can set the property, and the caller may have more rights than that producer.
-            format!("{to} belongs to another tenant, so it must be named as the destination")
-        } else if to.base() == self.topic.base() {
-            "the destination is the dead-letter topic itself".to_owned()
-        } else if !to.is_persistent() {
-            format!("{to} stores no messages")
-        } else if !may_produce {
-            format!("the caller may not publish to {to}")
-        } else if !self.exists(&to, exists).await? {
-            format!("{to} does not exist")
-        } else if Publisher::check_size(&self.gateway, &self.copy(letter)).is_err() {
-            "the message exceeds the maximum message size".to_owned()
-        } else {
-            return Ok(Ok(to));
-        };
-        Ok(Err(reason))
-    }
-
-    async fn exists(&self, topic: &TopicName, known: &mut BTreeMap<TopicName, bool>) -> RestResult<bool> {
-        if !known.contains_key(topic) {
-            let checked = self.backend.0.namespaces().check_exists(topic).await;
-            let exists = match checked {
-                Err(NamespaceError::Resolve(_) | NamespaceError::NamespaceNotFound(_)) => false,
-                other => other.map(|()| true)?,
-            };
-            known.insert(topic.clone(), exists);
-        }
-        Ok(known[topic])
+    /// Why a message cannot be sent anywhere.
+    fn defect(&self, letter: &Found, copy: &NewMessage) -> Option<String> {
+        let unreadable =
+            letter.unreadable.as_ref().map(|reason| format!("the message cannot be read: {reason}"));
+        let is_too_large = Publisher::check_size(&self.gateway, copy).is_err();
+        unreadable.or_else(|| is_too_large.then(|| "the message exceeds the maximum message size".to_owned()))
     }
 
     fn copy(&self, Found { message, .. }: &Found) -> NewMessage {
@@ -252,16 +237,18 @@ impl Redrive {
     }
 
     /// Publishes messages of one schema version, and acknowledges those that are durable. Returns their number.
-    async fn publish(&self, to: &TopicName, letters: &[Found], until: Instant) -> RestResult<usize> {
+    async fn publish(&self, to: &Destination, letters: &[Found], until: Instant) -> RestResult<usize> {
         let schema = self.schema(&letters[0]).await?;
+        // Each producer needs its own name.
+        let gateway = self.gateway.with_new_id();
+        let addressee = to.subscription.as_ref().map(|name| format!(":{name}")).unwrap_or_default();
         let options = PublisherOptions {
+            name: Some(format!("{REDRIVE_PRODUCER}{:x}{addressee}", gateway.id)),
             schema,
             send_timeout: Some(SEND_TIMEOUT),
-            round_robin: true,
             ..Default::default()
         };
-        // Each producer needs its own name.
-        let mut publisher = Publisher::open(self.gateway.with_new_id(), to.clone(), options).await?;
+        let mut publisher = Publisher::open(gateway, to.partition.clone(), options).await?;
         let results =
             publisher.send_all(letters.iter().map(|letter| self.copy(letter)).collect(), Some(until)).await;
         publisher.close().await;

@@ -75,6 +75,7 @@ pub(super) async fn redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
         key: field("key"),
         id: field("only"),
         to: field("to"),
+        to_subscription: field("toSubscription"),
         dry_run: visit.field("run").or(visit.field("only")).is_none(),
         ..Default::default()
     };

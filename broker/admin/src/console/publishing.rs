@@ -7,7 +7,7 @@ use super::visit::Visit;
 use crate::paths;
 use crate::response::{RestError, RestResult};
 use axum::http::{Method, StatusCode};
-use geminga_api::produce::ProduceResponse;
+use geminga_api::produce::{OPERATOR_PRODUCER, ProduceResponse};
 use geminga_api::registry::SubjectVersion;
 use geminga_api::schemas::SchemaInfo;
 use geminga_broker_schema::converts_schemas;
@@ -64,6 +64,7 @@ pub(super) async fn publish(visit: &Visit<'_>) -> RestResult<Outcome> {
     let payload = visit.field("value").unwrap_or_default().replace("\r\n", "\n");
     let mut request =
         json!({ "messages": [{ "payload": payload, "key": visit.field("key"), "properties": properties }] });
+    request["producerName"] = format!("{OPERATOR_PRODUCER}console").into();
     match (visit.field("encoding"), schema(visit, &topic).await?) {
         (Some("subject"), _) => request["useSubject"] = true.into(),
         (None | Some("schema"), Some(schema)) => request["schemaVersion"] = schema.version.into(),

@@ -7,6 +7,7 @@ use crate::route::{POST, Route};
 use crate::state::Rest;
 use geminga_api::produce::{ProduceResponse, PublishResult};
 use geminga_broker_auth::{Permission, TopicOperation};
+use geminga_broker_catalog::reserved::REDRIVE_PRODUCER;
 use geminga_broker_schema::{SchemaData, SchemaVersion};
 use geminga_broker_websocket::Failure;
 use geminga_broker_websocket::gateway::{MessageId, PENDING_MAX, Publisher, PublisherOptions};
@@ -130,6 +131,9 @@ async fn produce(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Js
         return Err(RestError::bad_request("give all messages of a request a rising sequenceId, or none"));
     }
     let name = name.map(|name| if has_ids { name } else { format!("{name}-{:x}", gateway.id) });
+    if name.as_ref().is_some_and(|name| name.starts_with(REDRIVE_PRODUCER)) {
+        return Err(RestError::bad_request(format!("producerName may not start with {REDRIVE_PRODUCER}")));
+    }
     let options = PublisherOptions {
         name,
         waits_for_name: true,

@@ -2,12 +2,15 @@
 //!
 //! `next` lists, separated by commas, the place to continue at and the ends that the remaining partitions had
 //! when the redrive began. Without those ends, a consumer that still fails would keep a redrive going forever.
+//! If a destination has a backlog quota, a space and the room that it has left follow, as JSON.
 
 use super::browse::require_persistent;
 use super::topic_path;
 use super::topics::{each_target, or_unused, partitions_of, refuse_partitioned};
-use crate::api::ApiError;
-use crate::browse::{Cursor, MESSAGES_MAX, PageRequest, Redrive, Redriven, SCAN_TIME_MAX, Selection, Start};
+use crate::api::{ApiError, StatsOptions};
+use crate::browse::{
+    Cursor, MESSAGES_MAX, PageRequest, Redrive, Redriven, Rooms, SCAN_TIME_MAX, Selection, Start,
+};
 use crate::extract::KnownTopic;
 use crate::fan_out::FanOut;
 use crate::request::Request;
@@ -18,7 +21,7 @@ use geminga_api::{RedriveRequest, RedriveResult};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
-use geminga_common::names::TopicName;
+use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::tasks::OnFailure;
 use tokio::sync::oneshot;
 
@@ -97,11 +100,26 @@ async fn plan(
     };
     match &places[..] {
         [from, end, later @ ..] if from.partition == end.partition => Ok((*from, *end, later.to_vec())),
-        _ => Err(RestError::bad_request(format!(
-            "{}: from must be `next` of an earlier answer",
-            Code::BAD_REQUEST
-        ))),
+        _ => Err(invalid_from()),
     }
+}
+
+fn invalid_from() -> RestError {
+    RestError::bad_request(format!("{}: from must be `next` of an earlier answer", Code::BAD_REQUEST))
+}
+
+/// Removes the rooms from a value of `next`.
+fn take_rooms(next: &mut Option<String>) -> RestResult<Rooms> {
+    let Some((places, rooms)) = next.as_deref().and_then(|next| next.split_once(' ')) else {
+        return Ok(Rooms::new());
+    };
+    let rooms = serde_json::from_str(rooms).map_err(|_| invalid_from())?;
+    *next = Some(places.to_owned());
+    Ok(rooms)
+}
+
+fn with_rooms(places: String, rooms: &Rooms) -> String {
+    if rooms.is_empty() { places } else { format!("{places} {}", serde_json::json!(rooms)) }
 }
 
 async fn redrive(
@@ -110,7 +128,8 @@ async fn redrive(
     KnownTopic(topic): &KnownTopic,
 ) -> RestResult<Json<RedriveResult>> {
     require_persistent(topic)?;
-    let request: RedriveRequest = req.body_as()?.unwrap_or_default();
+    let mut request: RedriveRequest = req.body_as()?.unwrap_or_default();
+    let rooms = take_rooms(&mut request.from)?;
     let subscription = req.subscription()?;
     let limit = request.limit.map_or(MESSAGES_MAX, |limit| limit as usize);
     if !(1..=MESSAGES_MAX).contains(&limit) {
@@ -122,6 +141,7 @@ async fn redrive(
     let (from, end, later) = plan(rest, topic, &request).await?;
     let partition = from.partition.map_or_else(|| topic.clone(), |index| topic.base().partition(index));
     let target = (rest.clone(), partition.clone(), subscription.clone());
+    let owners = rest.clone();
     let job = Redrive {
         backend: rest.backend.clone(),
         session: rest.session.clone(),
@@ -135,7 +155,15 @@ async fn redrive(
         is_single: request.id.is_some(),
         limit,
         to: request.to.as_deref().map(TopicName::parse).transpose()?,
+        to_subscription: request.to_subscription.as_deref().map(SubscriptionName::parse).transpose()?,
+        rooms: rooms.clone(),
         is_dry_run: request.dry_run,
+        read_stats: Box::new(move |partition| {
+            let rest = owners.clone();
+            let options =
+                StatsOptions { exclude_publishers: true, exclude_consumers: true, ..Default::default() };
+            Box::pin(async move { FanOut::new(&rest).topic_stats(&partition, options).await })
+        }),
         record: Box::new(move |all| {
             let (rest, topic, name) = target.clone();
             Box::pin(async move { FanOut::new(&rest).record_redriven(&topic, &name, &all).await })
@@ -144,16 +172,20 @@ async fn redrive(
     let mut result = match rest.backend.topic(&partition).await {
         Ok(_) => run_to_end(rest, job).await?,
         Err(ApiError::NotOwner(owner)) if partition != *topic => {
-            let request = RedriveRequest { from: Some(format!("{from},{end}")), ..request };
+            let request =
+                RedriveRequest { from: Some(with_rooms(format!("{from},{end}"), &rooms)), ..request };
             FanOut::new(rest).redrive_on(&owner, &partition, &subscription, &request).await?
         }
-        Err(error) => or_unused(rest, &partition, Err(error), RedriveResult::default)?,
+        Err(error) => {
+            or_unused(rest, &partition, Err(error), || RedriveResult { rooms, ..Default::default() })?
+        }
     };
     let start = match result.next.as_deref().and_then(|next| next.split(',').next()) {
         Some(place) => Some(format!("{place},{end}")),
         None => later.first().map(|end| Cursor::start(end.partition).to_string()),
     };
     result.next = start.map(|start| later.iter().fold(start, |text, end| text + "," + &end.to_string()));
+    result.next = result.next.map(|places| with_rooms(places, &result.rooms));
     Ok(Json(result))
 }
 

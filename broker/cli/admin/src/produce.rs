@@ -14,10 +14,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::stream::{BoxStream, Peekable};
 use futures::{SinkExt as _, StreamExt as _};
-use geminga_api::produce::{ProduceResponse, PublishResult};
+use geminga_api::produce::{OPERATOR_PRODUCER, ProduceResponse, PublishResult};
 use geminga_api::schemas::SchemaInfo;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
+use geminga_common::rng::Rng;
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -295,6 +296,8 @@ impl Run {
         let resource =
             Resource::topic_in("/ws/v2/producer", topic).with("messageRoutingMode", "RoundRobinPartition");
         let resource = resource.with("batchingEnabled", batch).with("maxPendingMessages", WINDOW);
+        let name = format!("{OPERATOR_PRODUCER}{:x}", Rng::from_system().next_u64());
+        let resource = resource.with("producerName", name);
         let (mut writer, mut reader) = client.websocket(&resource).await?.split();
         // Answers must be read while a write waits, because the broker stops reading when they pile up.
         let (frames, mut queued) = mpsc::channel::<Vec<String>>(1);
@@ -372,10 +375,12 @@ impl Run {
                 "the topic has a schema, but the value is not text; --raw publishes any bytes".to_owned()
             ));
         };
-        let request = match encoding {
+        let mut request = match encoding {
             Encoding::Schema(version) => json!({ "schemaVersion": version, "messages": messages }),
             Encoding::Subject => json!({ "useSubject": true, "messages": messages }),
         };
+        // The server adds a unique id.
+        request["producerName"] = format!("{OPERATOR_PRODUCER}http").into();
         let ProduceResponse { message_publish_results, .. } =
             match client.exchange(Method::POST, resource, &request).await {
                 Ok(answers) => answers,

@@ -4,7 +4,7 @@ use crate::{batches, conversion};
 use base64::Engine as _;
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::{Header, Kind};
-use geminga_broker_catalog::reserved::Table;
+use geminga_broker_catalog::reserved::{REDRIVE_PRODUCER, Table, addressee};
 use geminga_broker_dispatch::ChunkRef;
 use geminga_broker_dispatch::hashing::sticky_hash;
 use geminga_broker_gateway::entry as native;
@@ -24,6 +24,9 @@ use geminga_proto::payload::{encode_payload, parse_payload};
 use geminga_proto::pulsar::MessageMetadata;
 use geminga_proto::replication::{source_incarnation, source_positions};
 use prost::Message as _;
+
+/// The first byte of the field `producer_name`.
+const PRODUCER_NAME_KEY: u8 = 0x0a;
 
 /// Parses entries that Pulsar clients have published.
 pub struct PulsarFormat;
@@ -69,6 +72,14 @@ impl EntryFormat for PulsarFormat {
         let view = MetadataView::parse(parts.metadata()).ok()?;
         let ids = SequenceIds { first: view.sequence_id, highest: view.highest_sequence_id };
         Some((view.producer_name.to_owned(), ids.last()))
+    }
+
+    fn addressee<'a>(&self, payload: &'a Bytes) -> Option<&'a str> {
+        // A redrive's entry starts with the magic number, the checksum, the metadata's size and the producer name.
+        let mut rest = payload.get(10..)?.strip_prefix(&[PRODUCER_NAME_KEY])?;
+        let length = usize::try_from(prost::encoding::decode_varint(&mut rest).ok()?).ok()?;
+        let name = rest.get(..length).filter(|name| name.starts_with(REDRIVE_PRODUCER.as_bytes()))?;
+        addressee(str::from_utf8(name).ok()?)
     }
 
     fn schema_version(&self, payload: &Bytes) -> Option<SchemaVersion> {

@@ -4,6 +4,7 @@ use crate::context::{Context, parse_enum, parse_topic};
 use crate::peer::ProducerSlot;
 use crate::producer_sink::PulsarProducerSink;
 use crate::{rejection, respond, schemas};
+use geminga_broker_catalog::reserved::REDRIVE_PRODUCER;
 use geminga_broker_gateway::session::Producer;
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_topic::{AccessMode, ProducerSpec, Rejection};
@@ -64,6 +65,9 @@ async fn create(cx: &Context, command: wire::CommandProducer) -> Result<(), Topi
     let id = ProducerId(command.producer_id);
     let request = RequestId(command.request_id);
     let name = parse_topic(&command.topic)?;
+    if command.producer_name.as_deref().is_some_and(|name| name.starts_with(REDRIVE_PRODUCER)) {
+        return Err(TopicError::NotAllowed(format!("a producer name may not start with {REDRIVE_PRODUCER}")));
+    }
     let initial_subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
     let sink = PulsarProducerSink::new(&cx.core, cx.peer.clone(), id, request);
     let spec = ProducerSpec {

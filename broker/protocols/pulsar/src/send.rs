@@ -9,6 +9,7 @@ use crate::transactions::id_of;
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::Payload;
 use geminga_broker_catalog::clusters::is_replicator;
+use geminga_broker_catalog::reserved::REDRIVE_PRODUCER;
 use geminga_broker_gateway::coalescing;
 use geminga_broker_gateway::session::Producer;
 use geminga_broker_topic::{NewEntry, Rejection, SequenceIds};
@@ -165,6 +166,9 @@ fn check(send: &decode::Send, rest: Bytes, is_replicator: bool) -> Result<NewEnt
     }
     if !is_replicator && inbound::needs_replicator(&view, parts.metadata()) {
         return Err((Reason::NotAllowed, "only a replicator may send a marker or a replicated message"));
+    }
+    if view.producer_name.starts_with(REDRIVE_PRODUCER) {
+        return Err((Reason::NotAllowed, "the producer name is reserved for redrives"));
     }
     // Take the message count from the entry's metadata, as consumers do; the count in the command may differ.
     // Cap it at what the payload can hold, or a false count would use up the consumers' permits.

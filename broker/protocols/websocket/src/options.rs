@@ -7,6 +7,7 @@ use crate::gateway::{
 };
 use crate::query::{Query, QueryKind};
 use axum::http::StatusCode;
+use geminga_broker_catalog::reserved::REDRIVE_PRODUCER;
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::rng::Rng;
 use geminga_proto::pulsar::CompressionType;
@@ -197,6 +198,9 @@ impl<'a> Parameters<'a> {
         match self.get(parameter).filter(|name| !name.is_empty()) {
             Some(name) if name.len() > NAME_MAX => {
                 Err(invalid(parameter, format_args!("at most {NAME_MAX} bytes")))
+            }
+            Some(name) if name.starts_with(REDRIVE_PRODUCER) => {
+                Err(invalid(parameter, format_args!("a name that does not start with {REDRIVE_PRODUCER}")))
             }
             name => Ok(name.map(str::to_owned)),
         }

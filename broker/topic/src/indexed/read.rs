@@ -190,6 +190,9 @@ impl Read {
         entries.retain(|it| {
             it.indexes().end > self.query.from && !(skips_aborted && topic.is_aborted(it.position))
         });
+        if self.is_metered || self.query.committed_only {
+            entries.retain(|entry| !topic.context.formats.is_for_another(entry, None));
+        }
         let amount = Amount {
             messages: entries.iter().map(|read| u64::from(read.entry.header.messages)).sum(),
             bytes: entries.iter().map(|read| read.entry.payload.len() as u64).sum(),

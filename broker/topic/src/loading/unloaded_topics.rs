@@ -8,7 +8,7 @@ use super::topics::Topics;
 use crate::compaction::Progress;
 use crate::context::TopicContext;
 use crate::subscriptions::reserved_names::is_reserved;
-use crate::subscriptions::{expiry_ms, follows_retention};
+use crate::subscriptions::{expiry_ms, follows_retention, unclaimed};
 use crate::unloaded_stats::{LEAD, StoredBacklog, UnloadedTopic};
 use futures::StreamExt as _;
 use geminga_broker_catalog::InactiveDeleteMode;
@@ -155,6 +155,7 @@ pub(super) fn due_ms(
         .iter()
         .filter_map(|(name, _, image)| expiry_ms(name, image, policies.subscription_expiry_ms?));
     expiries
+        .chain(cursors.iter().filter_map(|(name, _, image)| unclaimed::end_ms(name, &image.properties)))
         .chain(oldest_ms.zip(rules.expire_after_ms()).map(|(ms, age)| ms.saturating_add(age)))
         .chain(compaction_progress(state).due_ms(policies))
         .map(|ms| ms.saturating_sub(LEAD.as_millis() as u64))

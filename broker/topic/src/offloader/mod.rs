@@ -327,6 +327,8 @@ impl Offloader {
         let name = topic.name.clone();
         let now_ms = topic.wall_ms();
         match event {
+            // A known batch size tells readers that they get the entry.
+            CheckEvent::LastEntry(entry) if topic.context.formats.is_for_another(&entry, None) => {}
             CheckEvent::LastEntry(entry) => {
                 topic.log.set_batch(entry.position, topic.context.formats.batch_size(&entry))
             }

@@ -6,6 +6,7 @@ mod batches;
 mod copies;
 mod deduplication;
 mod early_ids;
+pub(crate) mod keeping;
 mod pending_sends;
 mod producers;
 mod repeats;
@@ -32,9 +33,11 @@ use deduplication::Deduplication;
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_catalog::mirrors::MIRROR_REFUSAL;
+use geminga_broker_catalog::reserved::addressee;
 use geminga_broker_rules::meter::Meter;
 use geminga_broker_rules::quota::{Amount, Direction};
 use geminga_broker_rules::{Reply, TopicError};
+use geminga_broker_storage::cursor::Holes;
 use geminga_broker_storage::delay_run::Delayed;
 use geminga_broker_storage::error_codes;
 use geminga_broker_storage::managed_ledger::{self as ml, AppendFailure};
@@ -482,8 +485,15 @@ impl Publisher {
         appended.map_err(|refused| TopicError::Persistence(Code::PERSISTENCE, refused.to_string()))
     }
 
-    /// Sends receipts for the oldest `count` pending sends, which are now durable from position `first` on.
-    pub(crate) fn appended(&mut self, topic: &mut TopicState, mut first: Position, count: u32) {
+    /// Sends receipts for the oldest `count` pending sends, which are now durable from position `first` on. Returns
+    /// the entries that are for one subscription, with their producers' names.
+    pub(crate) fn appended(
+        &mut self,
+        topic: &mut TopicState,
+        mut first: Position,
+        count: u32,
+    ) -> Vec<(Arc<str>, Holes)> {
+        let mut addressed = Vec::new();
         if std::mem::take(&mut self.disk_was_full)
             && let Some(after) = topic.context.disk_full.lock().succeeded(&topic.name, topic.mono())
         {
@@ -493,8 +503,15 @@ impl Publisher {
         while left > 0 {
             let Some((run, sends)) = self.pending.acknowledge(first, left, topic) else {
                 debug_assert!(false, "the ledger acknowledged more than was appended");
-                return;
+                break;
             };
+            if let Some(producer) =
+                self.producers.get(run.producer).filter(|producer| addressee(&producer.name).is_some())
+            {
+                let mut entries = Holes::default();
+                entries.insert_range(first.ledger, first.entry.0..first.entry.0 + sends.len() as u64);
+                addressed.push((producer.name.clone(), entries));
+            }
             if let Some(deduplication) = &mut self.deduplication {
                 deduplication.stored(run.progress_after(sends.end), sends.len() as u64, topic.wall_ms());
             }
@@ -513,6 +530,7 @@ impl Publisher {
             self.finish_answered_runs(topic);
             self.answered(topic, key, sends.len());
         }
+        addressed
     }
 
     /// Counts answered sends of a producer, and closes it if it was waiting for the last of them.

@@ -9,6 +9,7 @@
 //!   that epoch if no other producer has had exclusive access since, and is fenced otherwise.
 //! - While an epoch is being stored, its producer already counts as exclusive.
 
+use super::keeping::Keeping;
 use crate::access_mode::AccessMode;
 use crate::context::Now;
 use crate::request::{Admitted, ProducerKey, ProducerSpec};
@@ -34,6 +35,7 @@ pub(super) struct Producer {
     /// Counters and rates of the producer's messages, bytes and chunks.
     pub(super) traffic: Meter<3>,
     pub(super) connected_ms: u64,
+    pub(super) keeping: Keeping,
 }
 
 impl Producer {
@@ -259,6 +261,7 @@ impl Producers {
             close_replies: Vec::new(),
             traffic: Meter::new(now.mono),
             connected_ms: now.wall_ms,
+            keeping: Keeping::default(),
         };
         self.members.insert(key, producer);
         Admitted { key, name, topic_epoch: self.topic_epoch, last_sequence_id: None, ready: true }

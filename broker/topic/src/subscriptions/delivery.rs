@@ -415,7 +415,7 @@ impl Dispatch<'_> {
         if !self.sub.renumbered.is_empty() {
             entries.iter().for_each(|entry| drop(self.sub.renumbered.remove(&entry.position)));
         }
-        let committed = transactional::without_aborted(self.sub, self.topic, entries);
+        let committed = transactional::without_hidden(self.sub, self.topic, entries);
         let last_batch = entries.iter().rfind(|it| it.entry.header.messages > 1).map(|it| it.position);
         self.sub.last_batch_read = self.sub.last_batch_read.max(last_batch);
         let is_jms = jms_drops::has_jms_consumer(self.sub);

@@ -1,4 +1,4 @@
-//! Deletes durable subscriptions that have had no consumer for the expiration time.
+//! Deletes durable subscriptions that have had no consumer for the expiration time, and a placeholder at its end.
 //!
 //! The time since which a subscription has been idle is stored as a reserved subscription property, so that it
 //! survives unloading. It is written when the last consumer leaves, and removed when one connects. A subscription
@@ -10,6 +10,7 @@ use super::reserved_names::is_reserved;
 use super::subscription::Subscription;
 use super::subscription::idle_time::{IDLE_SINCE, IdleTime};
 use super::table::Subscriptions;
+use super::unclaimed::{self, UNCLAIMED_SUBSCRIPTION};
 use crate::context::Now;
 use crate::request::REDRIVE_PROPERTY;
 use crate::state::TopicState;
@@ -106,6 +107,16 @@ impl Expiry {
             }
             self.wake = [self.wake, due, sub.idle.retry_at].into_iter().flatten().min();
         });
+        let placeholder = subs.get(&UNCLAIMED_SUBSCRIPTION).filter(|sub| !sub.fenced && !topic.closing);
+        if let Some(end_ms) = placeholder.and_then(|sub| unclaimed::end_ms(&sub.name, &sub.properties)) {
+            let now = topic.now();
+            if end_ms > now.wall_ms {
+                let due = now.mono.saturating_add(Duration::from_millis(end_ms - now.wall_ms));
+                self.wake = Some(self.wake.map_or(due, |wake| wake.min(due)));
+            } else if !expired.contains(&UNCLAIMED_SUBSCRIPTION) {
+                expired.push(UNCLAIMED_SUBSCRIPTION.clone());
+            }
+        }
         for name in expired {
             tracing::info!(topic = %topic.name, subscription = %name, "deleting an expired subscription");
             attach::delete(subs, topic, name, None, Reply::new(drop));

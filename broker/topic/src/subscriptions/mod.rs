@@ -13,6 +13,7 @@
 //! | `filtering`, `selectors` | applying a subscription's filter, and the JMS selectors of its consumers |
 //! | `jms_drops` | expired and unselected JMS messages |
 //! | `transactional` | pending acknowledgements and aborted entries |
+//! | `addressed` | the entries that a redrive stores for one subscription |
 //! | `drops` | messages of a non-persistent topic that no consumer could take |
 //! | `backpressure` | consumers whose connection is full |
 //! | `subscribe_rate` | the limit on subscribe requests |
@@ -31,6 +32,7 @@
 //! | `admin`, `delayed_admin`, `queries` | administrative changes; delayed messages; stats and the last message id |
 
 pub(crate) mod acks;
+pub(crate) mod addressed;
 pub(crate) mod admin;
 mod announced;
 pub(crate) mod attach;

@@ -11,16 +11,32 @@ use geminga_broker_dispatch::{ConsumerKey, WaitReason};
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
 use geminga_common::clock::Mono;
+use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 
 /// The most acknowledged ranges that internal stats show.
 const HOLES_SHOWN: usize = 100;
+/// The most entries and bytes of one read in the search for a subscription's last message.
+const SEARCH_STEP: usize = 256;
+const SEARCH_BYTES: usize = 1 << 20;
 
 /// Returns the last message id, and the mark-delete position of a subscription.
 pub(crate) fn last_message(
     subs: &mut Subscriptions,
     topic: &mut TopicState,
     subscription: Option<&SubscriptionName>,
+    reply: Reply<LastMessage>,
+) {
+    last_message_from(subs, topic, subscription, topic.last_committed(), 1, reply);
+}
+
+/// Searches back from the committed entry `newest`, past the entries for other subscriptions. It first reads `step` entries.
+fn last_message_from(
+    subs: &mut Subscriptions,
+    topic: &mut TopicState,
+    subscription: Option<&SubscriptionName>,
+    newest: Option<Position>,
+    step: usize,
     reply: Reply<LastMessage>,
 ) {
     let sub = subscription.and_then(|name| subs.by_name.get(name));
@@ -30,7 +46,7 @@ pub(crate) fn last_message(
     let first = sub.map(|sub| sub.log(topic).start.min(sub.acks.floor()));
     let is_readable = |position: &_| Some(*position) >= first;
     let view = topic.compacted.as_ref().filter(|_| sub.is_some_and(|sub| sub.reads_compacted));
-    if let Some(view) = view.filter(|view| topic.last_committed() < Some(view.summary.horizon)) {
+    if let Some(view) = view.filter(|view| newest < Some(view.summary.horizon)) {
         let batch_index = view.summary.last_batch_index.map(|index| index as i32);
         let last =
             LastMessage { position: view.summary.last().filter(is_readable), batch_index, mark_delete };
@@ -46,7 +62,7 @@ pub(crate) fn last_message(
             }));
         });
     }
-    let Some(position) = topic.last_committed().filter(is_readable) else { return reply.send(Ok(empty)) };
+    let Some(position) = newest.filter(is_readable) else { return reply.send(Ok(empty)) };
     if topic.log.ledgers().is_some_and(|ledgers| ledgers.is_being_trimmed(position.ledger)) {
         return reply.send(Ok(empty));
     }
@@ -63,11 +79,22 @@ pub(crate) fn last_message(
     if let Some(batch_size) = topic.log.last_batch().filter(|_| is_last) {
         return reply.send(Ok(last(batch_size)));
     }
-    let read = subs.resume.reply(move |_, topic, read: Result<Vec<ReadEntry>, TopicError>| match read {
+    let name = subscription.cloned();
+    let read = subs.resume.reply(move |subs, topic, read: Result<Vec<ReadEntry>, TopicError>| match read {
         Ok(entries) => match entries.first() {
+            Some(entry) if is_for_another(topic, name.as_ref(), entry) => {
+                let passed = entries.iter().take_while(|entry| is_for_another(topic, name.as_ref(), entry));
+                let newest = topic.committed_before(passed.last().unwrap_or(entry).position);
+                let goes_on = entries.iter().all(|entry| is_for_another(topic, name.as_ref(), entry));
+                let step = if goes_on { SEARCH_STEP } else { 1 };
+                last_message_from(subs, topic, name.as_ref(), newest, step, reply);
+            }
             Some(entry) => {
                 let batch_size = topic.context.formats.batch_size(entry);
-                topic.log.set_batch(entry.position, batch_size);
+                // A known batch size tells all readers that they get the entry.
+                if !topic.context.formats.is_for_another(entry, None) {
+                    topic.log.set_batch(entry.position, batch_size);
+                }
                 reply.send(Ok(last(batch_size)));
             }
             // The last entry was trimmed. A reader would wait forever for its id, so report an empty topic,
@@ -78,8 +105,19 @@ pub(crate) fn last_message(
         Err(TopicError::Lost(_)) => reply.send(Ok(last(0))),
         Err(error) => reply.send(Err(error)),
     });
-    let outcome = topic.log.read(position, ReadLimit { entries: 1, bytes: 1 }, ReadClass::Tail);
+    let outcome = if step == 1 {
+        topic.log.read(position, ReadLimit { entries: 1, bytes: 1 }, ReadClass::Tail)
+    } else {
+        let earlier = std::iter::successors(Some(position), |at| topic.committed_before(*at));
+        let positions: Vec<_> = earlier.take(step).collect();
+        topic.log.read_at(&positions, SEARCH_BYTES)
+    };
     topic.when_read(outcome, read);
+}
+
+/// An administrator, who names no subscription, sees all entries.
+fn is_for_another(topic: &TopicState, subscription: Option<&SubscriptionName>, entry: &ReadEntry) -> bool {
+    subscription.is_some_and(|name| topic.context.formats.is_for_another(entry, Some(name.as_str())))
 }
 
 /// The position before the floor, as ledger and entry id. The entry id is -1 before a ledger's first entry.

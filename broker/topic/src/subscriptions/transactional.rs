@@ -2,7 +2,7 @@
 
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use super::{acks, filtering, persist};
+use super::{acks, addressed, filtering, persist};
 use crate::request::{Ack, AckedId, InTransaction};
 use crate::state::TopicState;
 use crate::subscriptions::reserved_names::not_found;
@@ -15,7 +15,7 @@ use geminga_broker_rules::transaction::{
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::cursor::record::ATTACHMENT_MAX;
 use geminga_broker_storage::cursor::state::{BATCH_WORDS_MAX, bits_in_use};
-use geminga_broker_storage::cursor::{Batch, Holes, Log as _, WriteError};
+use geminga_broker_storage::cursor::{Batch, DurableFloor, Holes, Log as _, WriteError};
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_common::ids::{EntryId, Position, TransactionId};
 use geminga_common::names::SubscriptionName;
@@ -171,28 +171,39 @@ pub(crate) fn abort(subs: &mut Subscriptions, topic: &TopicState, cursor: Cursor
 /// Acknowledges aborted entries on all subscriptions, so that they count in no backlog.
 pub(crate) fn discard(subs: &mut Subscriptions, topic: &TopicState, entries: &Holes) {
     for sub in subs.by_name.values_mut().filter(|sub| !sub.fenced) {
-        let old_floor = sub.acks.floor();
-        for (ledger, ids) in entries.runs() {
-            let at = |entry| Position::new(ledger, EntryId(entry));
-            sub.acks.ack_range(at(ids.start), at(ids.end), &topic.positions(true));
-        }
-        acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+        discard_on(sub, &mut subs.durable, topic, entries);
     }
 }
 
-/// Removes and acknowledges the aborted entries of a read. If there were any, the result is owned, and the caller
-/// must follow up on the acknowledgements.
-pub(super) fn without_aborted<'a>(
+/// Acknowledges entries that a subscription will never get.
+pub(super) fn discard_on(
+    sub: &mut Subscription,
+    durable: &mut DurableFloor,
+    topic: &TopicState,
+    entries: &Holes,
+) {
+    let old_floor = sub.acks.floor();
+    for (ledger, ids) in entries.runs() {
+        let at = |entry| Position::new(ledger, EntryId(entry));
+        sub.acks.ack_range(at(ids.start), at(ids.end), &topic.positions(true));
+    }
+    acks::after_change(sub, durable, topic, old_floor, topic.now());
+}
+
+/// Removes and acknowledges the entries of a read that are aborted or for another subscription. If there were any, the
+/// result is owned, and the caller must follow up on the acknowledgements.
+pub(super) fn without_hidden<'a>(
     sub: &mut Subscription,
     topic: &TopicState,
     entries: &'a [ReadEntry],
 ) -> Cow<'a, [ReadEntry]> {
-    if topic.transactions.is_none() || !entries.iter().any(|entry| topic.is_aborted(entry.position)) {
+    let is_hidden =
+        |entry: &ReadEntry| topic.is_aborted(entry.position) || addressed::is_for_another(sub, topic, entry);
+    if !entries.iter().any(is_hidden) {
         return entries.into();
     }
-    let (aborted, committed): (Vec<_>, Vec<_>) =
-        entries.iter().cloned().partition(|entry| topic.is_aborted(entry.position));
-    for entry in aborted {
+    let (hidden, committed): (Vec<_>, Vec<_>) = entries.iter().cloned().partition(is_hidden);
+    for entry in hidden {
         acks::acknowledge_one(
             sub,
             topic,

@@ -36,7 +36,7 @@ pub enum Verb {
     },
     /// Publish dead letters again, each to the topic that it came from.
     ///
-    /// Every subscription of that topic receives them. The exit status is not 0 if a selected message stays.
+    /// Only the subscription that has failed a message receives it again. The exit status is not 0 if a selected message stays.
     Redrive(Redrive),
 }
 
@@ -65,9 +65,12 @@ pub struct Redrive {
     /// The most messages to redrive. Default: all.
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Publish to this topic instead.
+    /// Publish to this topic instead. Unless the messages came from it, all its subscriptions receive them.
     #[arg(long, value_name = "TOPIC", value_parser = TopicName::parse)]
     to: Option<TopicName>,
+    /// The only subscription that receives them. Default: the one that has failed each message.
+    #[arg(long, value_name = "NAME", value_parser = SubscriptionName::parse)]
+    to_subscription: Option<SubscriptionName>,
     /// Count the messages for each destination, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -115,7 +118,9 @@ impl Redrive {
         let Self { selection: Selection { key, filter }, id, dry_run, .. } = self;
         let resource = self.source.resource("redrive")?;
         let to = self.to.map(|topic| topic.to_string());
-        let mut request = RedriveRequest { filter, key, id, to, dry_run, ..RedriveRequest::default() };
+        let to_subscription = self.to_subscription.map(|name| name.to_string());
+        let mut request =
+            RedriveRequest { filter, key, id, to, to_subscription, dry_run, ..RedriveRequest::default() };
         let mut total = RedriveResult::default();
         let mut progress = Progress::counting();
         let limit = self.limit.unwrap_or(u64::MAX);

@@ -36,7 +36,9 @@ pub enum Hashing {
 }
 
 impl Hashing {
-    fn hash(self, key: &str) -> u32 {
+    /// The number whose remainder is a key's partition.
+    #[must_use]
+    pub fn hash(self, key: &str) -> u32 {
         match self {
             Self::JavaString => {
                 key.encode_utf16().fold(0u32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()))

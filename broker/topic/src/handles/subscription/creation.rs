@@ -2,21 +2,16 @@
 
 use crate::handle::TopicHandle;
 use crate::handles::subscription::SubscriptionHandle;
+use crate::request::Keep;
 use crate::state::TopicState;
-use crate::subscriptions::subscription::Subscription;
-use crate::subscriptions::unclaimed::{RELEASED_PROPERTY, UNCLAIMED_SUBSCRIPTION};
+use crate::subscriptions::unclaimed::{self, COMPLETE_PROPERTY, UNCLAIMED_SUBSCRIPTION};
 use crate::subscriptions::{Subscriptions, admin, attach};
-use geminga_broker_catalog::reserved::LEASE_CONSUMER;
-use geminga_broker_catalog::reserved::is_copying;
 use geminga_broker_rules::TopicError;
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// The placeholder has this property if no entry precedes its start.
-const COMPLETE_PROPERTY: &str = "geminga.complete";
 
 /// Where a new subscription starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -36,19 +31,10 @@ impl TopicHandle {
     /// Creates [`UNCLAIMED_SUBSCRIPTION`] unless the topic has a subscription. Readers and replicators do not count.
     pub async fn keep_unclaimed(&self) -> Result<(), TopicError> {
         self.with_subscriptions(|subs, topic, reply| {
-            let counts = |sub: &Subscription| {
-                (sub.is_durable() && !is_copying(sub.name.as_str()))
-                    || sub.consumers.values().any(|it| it.spec.name == LEASE_CONSUMER)
-            };
-            if subs.iter().any(counts) || subs.creating.keys().any(|name| *name != *UNCLAIMED_SUBSCRIPTION) {
+            if unclaimed::has_subscription(subs) || unclaimed::is_kept(subs, topic, Keep::UntilClaimed) {
                 return reply.send(Ok(()));
             }
-            let mut image = attach::new_cursor(topic, topic.log.end());
-            image.properties.insert(RELEASED_PROPERTY.to_owned(), "true".to_owned());
-            if topic.log.clamp(topic.log.first_position()) >= topic.log.end() {
-                image.properties.insert(COMPLETE_PROPERTY.to_owned(), "true".to_owned());
-            }
-            attach::create(subs, topic, UNCLAIMED_SUBSCRIPTION.clone(), image, reply);
+            unclaimed::keep(subs, topic, Keep::UntilClaimed, reply);
         })
         .await
     }

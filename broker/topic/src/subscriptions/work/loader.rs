@@ -21,6 +21,7 @@ use geminga_broker_storage::cursor::Log as _;
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::Position;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -216,6 +217,12 @@ impl Loader {
                 }
                 Progress::Read(Ok(mut entries)) => {
                     let old_floor = sub.acks.floor();
+                    if matches!(self.job, Some(Job::Scan))
+                        && let Cow::Owned(visible) = transactional::without_hidden(sub, topic, &entries)
+                    {
+                        acks::after_change(sub, durable, topic, old_floor, topic.now());
+                        entries = visible;
+                    }
                     if let Some((selected, _)) =
                         source.consumer.and_then(|_| filtering::apply(sub, topic, &entries, old_floor))
                     {

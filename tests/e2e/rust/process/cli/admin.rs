@@ -198,6 +198,6 @@ fn dead_letters_are_inspected_and_redriven_once() -> Result<()> {
     )?;
     assert_eq!(cli.json("admin dead-letters inspect jobs-workers-DLQ")?, json!([]));
     cli.shows(&format!("{redrive} --progress-subscription keep --key late --dry-run"), &["2 messages"])?;
-    assert_eq!(cli.ok("consume jobs --no-follow")?.lines().count(), 1202);
+    assert_eq!(cli.ok("consume jobs -s workers -n 1202")?.lines().count(), 1202);
     Ok(())
 }

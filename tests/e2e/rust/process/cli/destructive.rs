@@ -103,7 +103,7 @@ fn partitions_are_summed_and_a_terminal_is_asked() -> Result<()> {
 fn a_fragmented_backlog_is_a_lower_bound() -> Result<()> {
     let cli = Cli::start()?;
     cli.ok("admin subscriptions create t s")?;
-    cli.ok("admin topics create other")?;
+    cli.ok("admin subscriptions create other s")?;
     let line = |number: u32| format!("{}\n", json!({ "key": (number % 2).to_string(), "value": "v" }));
     cli.feed("produce t -f json -p REAL_TOPIC=other", (0..2100).map(line).collect::<String>())?;
     // A redrive acknowledges the selected messages, which leaves a gap after each of the others.
