@@ -6,7 +6,7 @@ use crate::{Addresses, AdvertisedListeners, ListenerUrls, TlsUrls, UnknownListen
 use bytes::Bytes;
 use geminga_broker_catalog::{RecordCache, encode};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{MetaError, MetadataStore};
+use geminga_common::metadata::{MetaError, MetadataStore, list_all};
 use geminga_common::tasks::TaskGroup;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -87,6 +87,12 @@ impl Directory {
     pub async fn is_outdated(&self, id: &str) -> Result<bool, MetaError> {
         let key = self.keys.broker_link(id);
         Ok(self.store.get(&key).await?.map(|record| record.mod_revision) != self.peers.revision(&key))
+    }
+
+    /// Whether the list has every registration that the metadata store has.
+    pub async fn is_current(&self) -> Result<bool, MetaError> {
+        let records = list_all(&*self.store, &self.keys.broker_links_prefix()).await?;
+        Ok(records.iter().all(|record| self.peers.revision(&record.key) == Some(record.mod_revision)))
     }
 
     /// The URLs of a broker's named listener.

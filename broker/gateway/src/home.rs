@@ -27,6 +27,14 @@ impl Home<'_> {
         id == self.0.process() || self.registration() == Some(id)
     }
 
+    /// Whether any running broker is the home `id`.
+    #[must_use]
+    pub fn is_listed(self, id: u64) -> bool {
+        let peers = self.0.peers();
+        self.is(id)
+            || peers.all().iter().any(|peer| peer.process == id || peers.registration(peer) == Some(id))
+    }
+
     /// Like [`Self::is`], but also asks the metadata store, because a broker that was frozen has an old view.
     pub async fn is_still(self, id: u64) -> bool {
         let is_outdated = self.0.peers().is_outdated(&self.0.cluster.member().id);

@@ -47,7 +47,7 @@ pub enum QueueVerb {
     },
     /// Move dead letters back to the queues that they came from. No other queue gets a copy.
     ///
-    /// The exit status is not 0 if a message stays.
+    /// A message stays if it does not fit into its queue. The exit status is then not 0.
     Redrive(Redrive),
 }
 

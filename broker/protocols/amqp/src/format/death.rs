@@ -40,6 +40,25 @@ pub(crate) fn cycle_queues(headers: Table<'_>) -> impl Iterator<Item = &str> {
     automatic.filter_map(|death| death.text("queue"))
 }
 
+/// The payload of a message as it was before its last death, without a history.
+pub(crate) fn restored(message: &Message<'_>, now_ms: u64) -> Bytes {
+    let arrived = Message { nth: 0, arrival_ms: now_ms, ..*message };
+    let Some(death) = last_death(message) else { return arrived.encode() };
+    let routing_key = death.get("routing-keys").and_then(|keys| keys.items().next()?.text());
+    let mut properties = message.parsed_properties();
+    let history: Vec<_> = FIRST.into_iter().chain(LAST).chain([DEATHS]).collect();
+    let headers = properties.headers().without(&history);
+    properties.set(Property::Headers, (!headers.is_empty()).then_some(&headers[..]));
+    let restored = Message {
+        is_dead_letter: false,
+        exchange: death.text("exchange").unwrap_or(message.exchange),
+        routing_key: routing_key.unwrap_or(message.routing_key),
+        properties: &properties.encode(),
+        ..arrived
+    };
+    restored.encode()
+}
+
 impl Death<'_> {
     /// Returns the payload of the dead letter.
     pub(crate) fn apply(&self, message: &Message<'_>) -> Bytes {

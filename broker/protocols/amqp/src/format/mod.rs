@@ -6,7 +6,7 @@ mod records;
 
 use crate::entry::{Message, for_each};
 use bytes::Bytes;
-pub(crate) use death::{Death, cycle_queues, is_death_header, last_death};
+pub(crate) use death::{Death, cycle_queues, is_death_header, last_death, restored};
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_broker_catalog::reserved::Table;
 use geminga_broker_gateway::table::Rows;

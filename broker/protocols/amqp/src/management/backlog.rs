@@ -7,13 +7,16 @@ use super::messages::describe_properties;
 use super::{Management, Result, call};
 use crate::entry::Message;
 use crate::error::Exception;
-use crate::format::{is_death_header, last_death};
-use crate::queue::{Delivery, Outcome, PendingConfirm, QueueError, Token};
+use crate::format::{is_death_header, last_death, restored};
+use crate::names::topic_of;
+use crate::queue::{Delivery, Outcome, PendingConfirm, QueueError, Room, Token};
 use crate::topology::QueueEntry;
-use bytes::Bytes;
 use geminga_api::inventory::{Preview, QueueRedrive, QueuedMessage};
 use geminga_broker_gateway::Core;
+use geminga_broker_gateway::session::Admin;
+use geminga_common::metadata::cluster_level::Level;
 use serde_json::Value as Json;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,16 +46,6 @@ fn describe(delivery: &Delivery) -> QueuedMessage {
     }
 }
 
-/// The message with the exchange and routing key that it had before its last death. Its history stays.
-fn restored(message: &Message<'_>, now_ms: u64) -> Bytes {
-    let death = last_death(message);
-    let routing_key = death.and_then(|it| it.get("routing-keys")?.items().next()?.text());
-    let exchange = death.and_then(|it| it.text("exchange"));
-    let exchange = exchange.unwrap_or(message.exchange);
-    let routing_key = routing_key.unwrap_or(message.routing_key);
-    Message { nth: 0, arrival_ms: now_ms, exchange, routing_key, ..*message }.encode()
-}
-
 /// The progress of a redrive.
 #[derive(Default)]
 struct Progress {
@@ -60,6 +53,23 @@ struct Progress {
     /// The messages that stay. They are held so that they are not taken again.
     kept: Vec<Token>,
     unconfirmed: Vec<(Token, PendingConfirm, Arc<QueueEntry>)>,
+    /// The destinations by their ids. Those without a limit have `None`.
+    limits: HashMap<u64, Option<Limit>>,
+}
+
+/// What is known of a destination with a length limit or a backlog quota.
+enum Limit {
+    /// Below cluster level 9, a queue cannot tell.
+    Unknown,
+    Known {
+        room: Room,
+        /// Whether a message was sent since the queue has reported its room.
+        is_used: bool,
+    },
+}
+
+fn full(target: &QueueEntry) -> String {
+    format!("queue {:?} is full", target.declared.name)
 }
 
 impl Progress {
@@ -80,6 +90,7 @@ impl Progress {
                     token.settle(Outcome::Ack);
                     self.count(&target);
                 }
+                Err(QueueError::Full) => self.skip(token, full(&target)),
                 Err(error) => {
                     self.skip(token, format!("queue {:?} refuses it: {error}", target.declared.name))
                 }
@@ -130,9 +141,80 @@ impl Backlog<'_> {
         }
     }
 
+    /// `None` if the queue takes any number of messages.
+    async fn limit_of(&self, target: &QueueEntry) -> Result<Option<Limit>> {
+        let core = &self.0.core;
+        let settings = target.parsed().settings;
+        let topic = topic_of(&self.0.vhost.namespace, &target.declared.name);
+        let has_backlog = target.declared.is_stored() && !settings.is_stream;
+        let has_quota = has_backlog && Admin::of_broker(core).backlog_quota(&topic).is_some();
+        if !settings.is_limited() && !has_quota {
+            return Ok(None);
+        }
+        if core.require_level(Level::SAFE_DEFAULTS, "a redrive").await.is_err() {
+            return Ok(Some(Limit::Unknown));
+        }
+        let room = call(core, self.0.vhost.handle(target).room()).await?;
+        Ok(Some(Limit::Known { room, is_used: false }))
+    }
+
+    /// Sends a copy if that pushes no message out of the destination.
+    async fn send(
+        &self,
+        progress: &mut Progress,
+        token: Token,
+        message: &Message<'_>,
+        target: Arc<QueueEntry>,
+        dry_run: bool,
+    ) -> Result<()> {
+        let core = &self.0.core;
+        let id = target.declared.id;
+        let copy = restored(message, core.clock().wall_ms());
+        let is_limited = loop {
+            let Some(limit) = progress.limits.get_mut(&id) else {
+                progress.limits.insert(id, self.limit_of(&target).await?);
+                continue;
+            };
+            let reason = match limit {
+                None => break false,
+                Some(Limit::Unknown) => {
+                    format!("queue {:?} has a limit, which needs cluster level 9", target.declared.name)
+                }
+                Some(Limit::Known { room, is_used }) => {
+                    if room.take(copy.len(), message.body.len()) {
+                        *is_used = !dry_run;
+                        break true;
+                    }
+                    if *is_used {
+                        // Consumers may have made room since.
+                        progress.confirm(core).await?;
+                        progress.limits.remove(&id);
+                        continue;
+                    }
+                    full(&target)
+                }
+            };
+            progress.skip(token, reason);
+            return Ok(());
+        };
+        if dry_run {
+            progress.count(&target);
+            progress.kept.push(token);
+            return Ok(());
+        }
+        let handle = self.0.vhost.handle(&target);
+        let queued = async {
+            let receipt = if is_limited { handle.offer(copy).await } else { handle.publish(copy).await };
+            Ok::<_, QueueError>(receipt)
+        };
+        let receipt = call(core, queued).await?;
+        progress.unconfirmed.push((token, receipt, target));
+        Ok(())
+    }
+
     /// Examines up to `limit` of the messages that are ready now, and moves each to the queue `to`, or else to the one
-    /// that has dead-lettered it. No exchange is involved, so no other queue gets a copy. A failure may leave a
-    /// message in both queues.
+    /// that has dead-lettered it. No exchange is involved, so no other queue gets a copy. A message that does not fit
+    /// stays. A failure may leave a message in both queues.
     pub async fn redrive(
         &mut self,
         queue: &str,
@@ -175,15 +257,7 @@ impl Backlog<'_> {
                 Ok(target) if target.declared.id == source.declared.id => {
                     progress.skip(token, "it has left this queue itself. Name a destination".to_owned());
                 }
-                Ok(target) if dry_run => {
-                    progress.count(&target);
-                    progress.kept.push(token);
-                }
-                Ok(target) => {
-                    let publish = self.0.vhost.handle(&target).publish(restored(&message, clock.wall_ms()));
-                    let receipt = call(&self.0.core, async { Ok::<_, QueueError>(publish.await) }).await?;
-                    progress.unconfirmed.push((token, receipt, target));
-                }
+                Ok(target) => self.send(&mut progress, token, &message, target, dry_run).await?,
             }
             if progress.unconfirmed.len() >= UNCONFIRMED_MAX {
                 progress.confirm(&self.0.core).await?;

@@ -21,6 +21,8 @@ pub(crate) enum Call {
     Reconfigure,
     /// Like `Stats`, with the progress of the consumers. It needs `Level::ACK_PROGRESS`.
     AckProgress,
+    /// Like `Stats`, with the room for further messages. It needs `Level::SAFE_DEFAULTS`.
+    Room,
 }
 
 /// Ids are unique within a handle.
@@ -48,6 +50,8 @@ pub(crate) enum Command {
         index: u64,
         has_failed: bool,
     },
+    /// Like `Publish`, but a full queue only refuses the message, whatever its overflow mode. It needs cluster level 9.
+    Offer(u64),
 }
 
 impl Command {

@@ -14,5 +14,5 @@ pub(crate) use owner::counts_of_closed;
 pub use owner::declared_ttl;
 pub use protocol::{DeadLetter, Protocol};
 pub use types::{
-    ConsumerOptions, DeleteIf, Flow, Outcome, Overflow, QueueError, QueueSpec, Settings, Start, Stats,
+    ConsumerOptions, DeleteIf, Flow, Outcome, Overflow, QueueError, QueueSpec, Room, Settings, Start, Stats,
 };

@@ -29,6 +29,17 @@ pub trait Protocol: Send + Sync {
     fn dead_letter<'a>(&'a self, queue: &'a QueueSpec, letters: &'a mut Vec<DeadLetter>)
     -> BoxFuture<'a, ()>;
 
+    /// The home in the queue's current declaration.
+    fn home<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Result<u64, QueueError>>;
+
+    /// Stores another home in the declaration, if it still has the home `from`.
+    fn move_home<'a>(
+        &'a self,
+        queue: &'a QueueSpec,
+        from: u64,
+        to: u64,
+    ) -> BoxFuture<'a, Result<(), QueueError>>;
+
     /// Reports that a queue has stopped. Its timers run again only when a handle attaches.
     fn interrupted(&self, _: &QueueSpec) {}
 

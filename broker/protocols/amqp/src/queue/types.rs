@@ -1,6 +1,7 @@
 //! The arguments and results of operations on queues.
 
 use crate::error::{Exception, ReplyCode};
+use geminga_bookie_client::entry::HEADER_LEN;
 use geminga_broker_gateway::inventory::AckProgress;
 use geminga_broker_rules::TopicError;
 use geminga_common::names::{SubscriptionName, TopicName};
@@ -66,6 +67,11 @@ pub struct Settings {
 impl Settings {
     pub(crate) fn is_quorum(&self) -> bool {
         self.high_priority.is_some()
+    }
+
+    /// Whether it has a length limit, in messages or in bytes.
+    pub(crate) fn is_limited(&self) -> bool {
+        !self.is_stream && self.max_length.or(self.max_bytes).is_some()
     }
 }
 
@@ -153,6 +159,42 @@ pub struct Stats {
     /// Set only on request, because it visits every unsettled message.
     #[serde(default)]
     pub progress: Option<AckProgress>,
+    /// Set only on request.
+    #[serde(default)]
+    pub room: Option<Room>,
+}
+
+/// What a queue can take before it drops or refuses a message. `None` is no limit.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Room {
+    /// Under its length limit.
+    pub messages: Option<u64>,
+    /// The bytes of bodies, under its byte limit.
+    pub body_bytes: Option<u64>,
+    /// The bytes of entries, under its topic's backlog quota.
+    pub stored_bytes: Option<u64>,
+}
+
+impl Room {
+    /// Subtracts a message if it fits, and returns whether it does.
+    pub fn take(&mut self, payload_bytes: usize, body_bytes: usize) -> bool {
+        // The second part covers the metadata of chunks.
+        let stored_bytes = HEADER_LEN + payload_bytes + payload_bytes / 1024;
+        let mut fits = true;
+        let mut rest = |room: Option<u64>, needed: usize| {
+            fits &= room.is_none_or(|room| room >= needed as u64);
+            room.map(|room| room.saturating_sub(needed as u64))
+        };
+        let rest = Self {
+            messages: rest(self.messages, 1),
+            body_bytes: rest(self.body_bytes, body_bytes),
+            stored_bytes: rest(self.stored_bytes, stored_bytes),
+        };
+        if fits {
+            *self = rest;
+        }
+        fits
+    }
 }
 
 /// A count of events since the queue was loaded.

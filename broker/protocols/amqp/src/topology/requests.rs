@@ -30,6 +30,13 @@ pub(crate) enum Request {
     RemoveFollower(u64),
     SetPolicy(Policy),
     DeletePolicy(String),
+    /// Replaces the home `from` of a queue in memory. It needs cluster level 9.
+    MoveQueue {
+        name: String,
+        id: u64,
+        from: u64,
+        to: u64,
+    },
 }
 
 /// Every prefix of the changes leaves a valid topology, because a crash may keep any prefix.
@@ -40,6 +47,11 @@ pub(crate) fn plan(topology: &Topology, request: &Request) -> Result<Vec<Change>
     match request {
         Request::DeclareExchange(exchange) => return declare_exchange(topology, exchange).map(added),
         Request::DeclareQueue(queue) => return declare_queue(topology, queue).map(added),
+        Request::MoveQueue { name, id, from, to } => {
+            let queue = topology.queues.get(name).map(|entry| &entry.declared);
+            let queue = queue.filter(|queue| queue.id == *id && queue.home == *from);
+            return Ok(added(queue.map(|queue| Row::Queue(Queue { home: *to, ..queue.clone() }))));
+        }
         Request::Bind(binding) => return bind(topology, binding).map(added),
         Request::SetPolicy(policy) => {
             topology.policies.check(policy)?;

@@ -113,7 +113,7 @@ pub(crate) struct Queue {
     pub(crate) id: u64,
     pub(crate) durable: bool,
     pub(crate) auto_delete: bool,
-    /// The [home](geminga_broker_gateway::home) at which it was first declared.
+    /// The [home](geminga_broker_gateway::home) of a queue in memory: at first the broker at which it was declared.
     pub(crate) home: u64,
     /// Set if the queue is exclusive.
     pub(crate) owner: Option<Owner>,

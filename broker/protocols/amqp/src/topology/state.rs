@@ -9,6 +9,7 @@ use crate::wire::Table;
 use geminga_common::tenant_pool::CpuBudget;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 
 const BUILT_IN: [(&str, ExchangeKind); 6] = [
@@ -84,6 +85,18 @@ impl QueueEntry {
         parsed
     }
 
+    fn with_home(self: &Arc<Self>, home: u64) -> Arc<Self> {
+        if home == self.declared.home {
+            return self.clone();
+        }
+        Arc::new(Self {
+            declared: Queue { home, ..self.declared.clone() },
+            handle: self.handle.clone(),
+            applied: self.applied.clone(),
+            is_stale: self.is_stale.load(SeqCst).into(),
+        })
+    }
+
     pub(super) fn with_policy(self: &Arc<Self>, applied: Option<Applied>) -> Arc<Self> {
         if applied == self.applied {
             return self.clone();
@@ -155,8 +168,8 @@ impl Topology {
     /// Replaces the contents. Queues that remain keep their handles, and so the order of messages in flight.
     pub(crate) fn restore(&mut self, new: Self) {
         for (name, old) in std::mem::replace(self, new).queues {
-            if let Some(new) = self.queues.get_mut(&name).filter(|new| new.declared == old.declared) {
-                *new = old.with_policy(new.applied.clone());
+            if let Some(new) = self.queues.get_mut(&name).filter(|new| new.declared.id == old.declared.id) {
+                *new = old.with_home(new.declared.home).with_policy(new.applied.clone());
             }
         }
     }
@@ -218,6 +231,10 @@ impl Topology {
     }
 
     pub(super) fn insert_queue(&mut self, declared: Queue, applied: Option<Applied>) {
+        if let Some(old) = self.queues.get_mut(&declared.name).filter(|old| old.declared.id == declared.id) {
+            *old = old.with_home(declared.home).with_policy(applied);
+            return;
+        }
         let entry = QueueEntry { declared, handle: OnceLock::new(), applied, is_stale: false.into() };
         self.queues.insert(entry.declared.name.clone(), Arc::new(entry));
     }

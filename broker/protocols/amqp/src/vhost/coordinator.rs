@@ -294,7 +294,8 @@ impl Task {
     /// Plans a request, and finds room for the row that it adds.
     async fn admit(&mut self, request: &Request) -> Result<Vec<Change>, Exception> {
         let changes = plan(&self.topology, request)?;
-        let Some(added @ Change::Add(_)) = changes.first() else { return Ok(changes) };
+        let is_new = !matches!(request, Request::MoveQueue { .. });
+        let Some(added @ Change::Add(_)) = changes.first().filter(|_| is_new) else { return Ok(changes) };
         if self.shard.is_full() {
             return Err(Exception::precondition(
                 "the virtual host has too many exchanges, queues and bindings",

@@ -9,6 +9,7 @@ use super::replica::Replica;
 use crate::metrics::Metrics;
 use crate::presence::Connections;
 use crate::queue::{DeadLetter, Protocol, QueueError, QueueSpec, Queues, Settings};
+use crate::topology::Request;
 use futures::future::BoxFuture;
 use geminga_broker_catalog::Changes;
 use geminga_broker_gateway::Core;
@@ -180,6 +181,31 @@ impl Protocol for Vhosts {
         let now_ms = self.core.clock().wall_ms();
         Box::pin(async move {
             let _repeated_after_an_error = vhost.dead_letter(&queue.name, letters, now_ms).await;
+        })
+    }
+
+    fn home<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Result<u64, QueueError>> {
+        Box::pin(async {
+            let found = self.open(queue.topic.namespace()).find(&queue.name).await;
+            let entry =
+                found.map_err(|_| QueueError::Unavailable)?.filter(|entry| entry.declared.id == queue.id);
+            Ok(entry.map_or(queue.home, |entry| entry.declared.home))
+        })
+    }
+
+    fn move_home<'a>(
+        &'a self,
+        queue: &'a QueueSpec,
+        from: u64,
+        to: u64,
+    ) -> BoxFuture<'a, Result<(), QueueError>> {
+        Box::pin(async move {
+            let request = Request::MoveQueue { name: queue.name.clone(), id: queue.id, from, to };
+            self.open(queue.topic.namespace())
+                .topology
+                .request(request)
+                .await
+                .map_err(|_| QueueError::Unavailable)
         })
     }
 

@@ -2,13 +2,13 @@
 
 use super::state::{Attached, Delivery, Event, Pending, State};
 use crate::queue::link::{Call, Command};
-use crate::queue::owner::{Owners, key_of};
+use crate::queue::owner::Owners;
 use crate::queue::protocol::Protocol;
-use crate::queue::types::{ConsumerOptions, DeleteIf, QueueError, QueueSpec, Stats};
+use crate::queue::types::{ConsumerOptions, DeleteIf, QueueError, QueueSpec, Room, Stats};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_gateway::{Core, Session};
+use geminga_broker_gateway::Core;
 use geminga_broker_rpc::mailbox::Mailbox;
 use geminga_broker_rpc::{Channel, Window};
 use geminga_broker_rules::quota::Arrival;
@@ -51,8 +51,9 @@ impl Queues {
         }
         let [own, of_tenant] = WINDOW_BYTES.map(|bytes| Arc::new(Window::new(bytes)));
         let windows = [own, tenants.entry(spec.topic.tenant().clone()).or_insert(of_tenant).clone()];
-        let session = Session::internal(&self.owners.core, spec.topic.namespace());
-        let channel = Channel::new(session, key_of(&spec), State::new(spec, self.owners.clone()));
+        let placement = self.owners.placement(&spec);
+        let key = placement.key();
+        let channel = Channel::new(placement, key, State::new(spec, self.owners.clone()));
         QueueHandle { inner: Arc::new(Inner { channel, windows }), client: 0 }
     }
 }
@@ -130,11 +131,27 @@ impl QueueHandle {
 
     /// Like [`Self::publish`], also for a message that is moved within the tenant.
     pub async fn publish_as(&self, arrival: Arrival, payload: Bytes) -> PendingConfirm {
+        self.send(arrival, false, payload).await
+    }
+
+    /// Like [`Self::publish`], but fails with `Full` where the queue would drop or dead-letter a message.
+    pub(crate) async fn offer(&self, payload: Bytes) -> PendingConfirm {
+        self.send(Arrival::New, true, payload).await
+    }
+
+    async fn send(&self, arrival: Arrival, is_offer: bool, payload: Bytes) -> PendingConfirm {
         let size = payload.len() + MESSAGE_OVERHEAD;
         let take = |nth: usize| tokio::task::unconstrained(self.inner.windows[nth].reserve(size));
         let _room = [take(0).await, take(1).await];
         let (reply, result) = oneshot::channel();
-        self.inner.channel.push(Pending::Publish { client: self.client, arrival, payload, reply, _room });
+        self.inner.channel.push(Pending::Publish {
+            client: self.client,
+            arrival,
+            is_offer,
+            payload,
+            reply,
+            _room,
+        });
         PendingConfirm(Awaited::Reply { result, _queue: Some(self.clone()) })
     }
 
@@ -172,6 +189,11 @@ impl QueueHandle {
     /// Like [`Self::stats`], with [`Stats::progress`] unless the queue is a stream.
     pub(crate) async fn stats_with_progress(&self) -> Result<Stats, QueueError> {
         self.call(Call::AckProgress).await
+    }
+
+    /// What the queue can take now.
+    pub(crate) async fn room(&self) -> Result<Room, QueueError> {
+        Ok(self.call(Call::Room).await?.room.unwrap_or_default())
     }
 
     /// Like [`Self::stats`], and restarts the queue's expiry time.

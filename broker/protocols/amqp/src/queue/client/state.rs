@@ -1,10 +1,9 @@
 //! The consumers of a handle, and the order of its calls and messages.
 
 use crate::queue::link::{Call, Command, Delivered, Notice, Open};
-use crate::queue::owner::Owners;
+use crate::queue::owner::{Owners, Placement};
 use crate::queue::types::{ConsumerOptions, Outcome, QueueError, QueueSpec, Start, Stats};
 use bytes::Bytes;
-use geminga_broker_gateway::Session;
 use geminga_broker_rpc::mailbox::Mailbox;
 use geminga_broker_rpc::{Client, Requests, Room, RouteError, Sender, WithBody};
 use geminga_broker_rules::TopicError;
@@ -91,6 +90,7 @@ pub(super) enum Pending {
     Publish {
         client: u64,
         arrival: Arrival,
+        is_offer: bool,
         payload: Bytes,
         reply: Reply<()>,
         _room: [Room; 2],
@@ -174,7 +174,7 @@ impl State {
 }
 
 impl Client for State {
-    type Router = Session;
+    type Router = Placement;
     type Open = Open;
     type Request = Pending;
     type Error = QueueError;
@@ -192,6 +192,7 @@ impl Client for State {
             {
                 WithBody(Command::Move(id), payload.clone())
             }
+            Pending::Publish { is_offer: true, payload, .. } => WithBody(Command::Offer(id), payload.clone()),
             Pending::Publish { payload, .. } => WithBody(Command::Publish(id), payload.clone()),
             Pending::Call(call, _) => Command::Call(id, *call).into(),
             Pending::Cancellation(_) => Command::Call(id, Call::Stats).into(),

@@ -30,6 +30,6 @@ mod ttls;
 mod writer;
 
 pub(crate) use engine::counts_of_closed;
-pub(crate) use placement::key_of;
+pub(crate) use placement::Placement;
 pub(crate) use registry::Owners;
 pub use ttls::declared_ttl;

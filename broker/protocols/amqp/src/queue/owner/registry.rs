@@ -1,7 +1,7 @@
 //! Starts a queue when a handle attaches, and tells the handles when it has ended. An idle queue keeps only its links.
 
 use super::memory::MemoryLimits;
-use super::placement::remote_owner;
+use super::placement::Placement;
 use super::spill::Spill;
 use super::store::{Durable, Store};
 use super::task::{Idle, Input, Links, OpenedQueue, Task};
@@ -41,6 +41,10 @@ impl Owners {
             std::future::ready(owners.attach(&spec, notices))
         });
         owners
+    }
+
+    pub(crate) fn placement(&self, spec: &QueueSpec) -> Placement {
+        Placement { core: self.core.clone(), protocol: self.protocol.clone(), spec: spec.clone() }
     }
 
     /// The end of a link cancels its consumers and requeues its messages.
@@ -131,10 +135,17 @@ impl Owners {
     ) -> Result<Idle, QueueError> {
         let core = &self.core;
         let protocol = self.protocol.upgrade().ok_or(QueueError::Unavailable)?;
-        if remote_owner(core, spec).await?.is_some() {
+        let placement = self.placement(spec);
+        if placement.is_elsewhere().await? {
             return Err(QueueError::Unavailable);
         }
-        let spec = &QueueSpec { settings: protocol.settings(spec).await?, ..spec.clone() };
+        let settings = protocol.settings(spec).await?;
+        let home = if spec.durable { spec.home } else { placement.adopt().await? };
+        let has_moved = home != spec.home || !Home(core).is(home);
+        if !spec.durable && has_moved && placement.is_elsewhere().await? {
+            return Err(QueueError::Unavailable);
+        }
+        let spec = &QueueSpec { settings, home, ..spec.clone() };
         if spec.settings.is_stream {
             return stream::serve(core, spec, protocol, inputs, links).boxed().await;
         }
@@ -153,7 +164,8 @@ impl Owners {
             (None, Store::Transient(Box::new(store)), ttls)
         };
         let writer = QueueWriter::start(core, spec, log);
-        let task = Task::new(core, spec, &*protocol, OpenedQueue { store, ttls, events }, &writer, links);
+        let opened = OpenedQueue { store, ttls, events, placement, has_moved };
+        let task = Task::new(core, spec, &*protocol, opened, &writer, links);
         let is_at_home = task.is_at_home;
         let result = tokio::select! {
             biased;

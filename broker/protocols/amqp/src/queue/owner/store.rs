@@ -50,6 +50,7 @@ pub(super) async fn open_topic(core: &Arc<Core>, spec: &QueueSpec) -> Result<Ope
 }
 
 pub(super) struct Durable {
+    pub(super) log: SharedLog,
     work: WorkQueue,
     cursor: SubscriptionHandle,
     pub(super) reader: LogReader,
@@ -73,7 +74,11 @@ impl Durable {
         let cursor = log.cursor(&spec.subscription).await?;
         let reader = log.reader().await?;
         let work = cursor.consume(engine::config(&spec.settings, &ttls, events)).await?;
-        Ok((log, Self { work, cursor, reader, is_own_topic, is_new, feedback: Vec::new() }, ttls))
+        Ok((
+            log.clone(),
+            Self { log, work, cursor, reader, is_own_topic, is_new, feedback: Vec::new() },
+            ttls,
+        ))
     }
 
     fn flush(&mut self) -> &WorkQueue {

@@ -131,7 +131,7 @@ impl Stream<'_> {
         };
         let Some(notices) = self.links.get(&link) else { return Ok(()) };
         match command {
-            Command::Publish(id) | Command::Move(id) => {
+            Command::Publish(id) | Command::Move(id) | Command::Offer(id) => {
                 self.traffic.published += 1;
                 self.writer.publish(Publish {
                     id,
@@ -170,7 +170,7 @@ impl Stream<'_> {
             notices.send(Notice::Answer(key.1, result.map(|first| (stats, first))).into())
         };
         match call {
-            Call::Stats | Call::Touch | Call::AckProgress => answer(Ok(None)),
+            Call::Stats | Call::Touch | Call::AckProgress | Call::Room => answer(Ok(None)),
             Call::Get | Call::Purge => {
                 answer(Err(QueueError::Refused("a stream keeps its messages".to_owned())))
             }

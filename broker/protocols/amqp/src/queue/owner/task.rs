@@ -3,7 +3,7 @@
 use super::amendments::Amendments;
 use super::dead_letters::DeadLetters;
 use super::engine::{self, Outlet};
-use super::placement::remote_owner;
+use super::placement::Placement;
 use super::progress::{Settlements, oldest_deliveries};
 use super::store::Store;
 use super::traffic::Traffic;
@@ -12,7 +12,9 @@ use super::writer::{Publish, QueueWriter};
 use crate::entry::Message;
 use crate::queue::link::{Call, Command, Notice, Notices};
 use crate::queue::protocol::Protocol;
-use crate::queue::types::{ConsumerOptions, DeleteIf, Outcome, Overflow, QueueError, QueueSpec, Settings};
+use crate::queue::types::{
+    ConsumerOptions, DeleteIf, Outcome, Overflow, QueueError, QueueSpec, Room, Settings,
+};
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use geminga_broker_gateway::home::Home;
@@ -74,8 +76,10 @@ pub(super) struct Task<'a> {
     settings: Settings,
     core: &'a Arc<Core>,
     protocol: &'a dyn Protocol,
-    /// Whether the queue is in memory, on the broker at which it was declared.
+    /// Whether the queue is in memory, on the broker that is its home.
     pub(super) is_at_home: bool,
+    placement: Placement,
+    has_moved: bool,
     store: Store,
     ttls: Ttls,
     dead_letters: DeadLetters<'a>,
@@ -111,6 +115,9 @@ pub(super) struct OpenedQueue {
     pub(super) store: Store,
     pub(super) ttls: Ttls,
     pub(super) events: (mpsc::Sender<QueueEvent>, mpsc::Receiver<QueueEvent>),
+    pub(super) placement: Placement,
+    /// For a queue in memory, whether it has lost its home.
+    pub(super) has_moved: bool,
 }
 
 impl<'a> Task<'a> {
@@ -118,7 +125,7 @@ impl<'a> Task<'a> {
         core: &'a Arc<Core>,
         spec: &'a QueueSpec,
         protocol: &'a dyn Protocol,
-        OpenedQueue { store, ttls, events }: OpenedQueue,
+        OpenedQueue { store, ttls, events, placement, has_moved }: OpenedQueue,
         writer: &'a QueueWriter,
         links: &'a mut Links,
     ) -> Self {
@@ -133,6 +140,8 @@ impl<'a> Task<'a> {
             core,
             protocol,
             is_at_home: !spec.durable && Home(core).is(spec.home),
+            placement,
+            has_moved,
             end: store.durable().map_or(0, |it| it.reader.peek_bounds().stable),
             store,
             ttls,
@@ -198,7 +207,7 @@ impl<'a> Task<'a> {
             self.keep_until = self.now() + RECONNECT_GRACE;
         }
         // Its broker has left, so its consumers are gone unless they reconnect from another one.
-        if self.spec.auto_delete && !self.spec.durable && !self.is_at_home {
+        if self.spec.auto_delete && !self.spec.durable && self.has_moved {
             self.delete_at = self.now() + RECONNECT_GRACE;
         }
         loop {
@@ -301,15 +310,23 @@ impl<'a> Task<'a> {
             }
         }
         self.traffic.complete(Default::default(), self.now());
-        if !self.spec.durable && matches!(remote_owner(self.core, self.spec).await, Ok(Some(_))) {
+        if self.spec.durable {
+            return Ok(());
+        }
+        if self.placement.is_elsewhere().await == Ok(true) {
             return Err(QueueError::Unavailable);
+        }
+        if !self.is_at_home {
+            // The queue has started below cluster level 9.
+            let _repeated_after_an_error = self.placement.adopt().await;
         }
         Ok(())
     }
 
     async fn handle(&mut self, input: Input) -> Result<(), QueueError> {
-        self.counted
-            .take_if(|_| !matches!(input, Input::Command(_, Command::Publish(_) | Command::Move(_), _)));
+        self.counted.take_if(|_| {
+            !matches!(input, Input::Command(_, Command::Publish(_) | Command::Move(_) | Command::Offer(_), _))
+        });
         match input {
             Input::Attach(..) => {}
             Input::Detach(link) => {
@@ -321,14 +338,10 @@ impl<'a> Task<'a> {
             Input::Command(link, command, payload) => {
                 let Some(notices) = self.links.get(&link) else { return Ok(()) };
                 match command {
-                    Command::Publish(id) | Command::Move(id) => {
-                        self.publish(Publish {
-                            id,
-                            arrival: command.arrival(),
-                            payload,
-                            link: notices.clone(),
-                        })
-                        .await?
+                    Command::Publish(id) | Command::Move(id) | Command::Offer(id) => {
+                        let message =
+                            Publish { id, arrival: command.arrival(), payload, link: notices.clone() };
+                        self.publish(message, matches!(command, Command::Offer(_))).await?
                     }
                     Command::Call(id, call) => Box::pin(self.call((link, id), call, notices.clone())).await?,
                     Command::Credit { consumer, messages, bytes } => {
@@ -375,8 +388,12 @@ impl<'a> Task<'a> {
         self.store.run(|engine| engine.consumers.remove(is_removed));
     }
 
-    async fn publish(&mut self, message: Publish) -> Result<(), QueueError> {
-        let overflow = self.settings.overflow;
+    async fn publish(&mut self, message: Publish, is_offer: bool) -> Result<(), QueueError> {
+        let overflow = if is_offer { Overflow::Reject } else { self.settings.overflow };
+        if overflow == Overflow::DropHead && self.settings.is_limited() {
+            // An upper bound, for the offers that follow.
+            self.admitted = (self.admitted.0 + 1, self.admitted.1 + message.payload.len() as u64);
+        }
         if overflow != Overflow::DropHead && !self.admit(&message.payload).await? {
             message.confirm(Err(QueueError::Full));
             if overflow == Overflow::RejectAndDeadLetter && self.settings.dead_letters {
@@ -397,12 +414,14 @@ impl<'a> Task<'a> {
     async fn admit(&mut self, payload: &Bytes) -> Result<bool, QueueError> {
         let size = Message::decode(payload).map_or(0, |message| message.body.len() as u64);
         let limits = self.settings;
-        let length = |it: &Stats| it.ready + if limits.keeps_dead_letters { it.dying } else { 0 };
         let fits = |count, max: Option<u64>| max.is_none_or(|max| count <= max);
-        while limits.max_length.or(limits.max_bytes).is_some() {
+        while limits.is_limited() {
             let ready = match self.counted {
                 Some(ready) => ready,
-                None => self.stats().await.map(|it| *self.counted.insert((length(&it), it.ready_bytes)))?,
+                None => self
+                    .stats()
+                    .await
+                    .map(|it| *self.counted.insert((length(&limits, &it), it.ready_bytes)))?,
             };
             let with_it = (self.admitted.0 + 1, self.admitted.1 + size);
             if fits(ready.0 + with_it.0, limits.max_length) && fits(ready.1 + with_it.1, limits.max_bytes) {
@@ -416,6 +435,19 @@ impl<'a> Task<'a> {
             self.counted = None;
         }
         Ok(true)
+    }
+
+    async fn room(&mut self) -> Result<Room, QueueError> {
+        self.writer.flush().await;
+        let stats = self.stats().await?;
+        let quota =
+            OptionFuture::from(self.store.durable().map(|store| store.log.topic().room_under_quota()));
+        let limits = &self.settings;
+        Ok(Room {
+            messages: limits.max_length.map(|max| max.saturating_sub(length(limits, &stats))),
+            body_bytes: limits.max_bytes.map(|max| max.saturating_sub(stats.ready_bytes)),
+            stored_bytes: quota.await.transpose()?.flatten(),
+        })
     }
 
     async fn call(&mut self, key: ConsumerId, call: Call, notices: Notices) -> Result<(), QueueError> {
@@ -443,6 +475,11 @@ impl<'a> Task<'a> {
                 self.store.run(|engine| drop(reply.send(oldest_deliveries(engine))));
                 let oldest = oldest.await.map_err(|_| QueueError::Unavailable)?;
                 stats.progress = Some(self.settlements.progress(oldest, &**self.core.clock()));
+                answer(Ok(stats));
+            }
+            Call::Room => {
+                let mut stats = self.report().await?;
+                stats.room = Some(self.room().await?);
                 answer(Ok(stats));
             }
             Call::Reconfigure => {
@@ -544,6 +581,11 @@ impl<'a> Task<'a> {
         self.protocol.deleted(self.spec).await;
         Ok(())
     }
+}
+
+/// The messages that count towards the length limit.
+fn length(limits: &Settings, stats: &Stats) -> u64 {
+    stats.ready + if limits.keeps_dead_letters { stats.dying } else { 0 }
 }
 
 fn dead_letters_of(event: QueueEvent) -> Result<Vec<(u64, StoredMessage, DeathReason)>, QueueError> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_queue::DeathReason;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn encode(arrival_ms: u64, ttl_ms: Option<u64>, priority: u8, body: &str) -> Bytes {
     let ttl = ttl_ms.map(|it| it.to_string());
@@ -36,6 +36,7 @@ pub(super) fn body(message: &[u8]) -> String {
 #[derive(Default)]
 pub(super) struct Declarations {
     pub(super) deleted: Mutex<BTreeSet<u64>>,
+    pub(super) homes: Mutex<BTreeMap<u64, u64>>,
     pub(super) dead_letters: Mutex<Vec<(String, DeathReason)>>,
     /// Dead-lettering waits while a test holds this lock.
     pub(super) dead_letter_gate: tokio::sync::Mutex<()>,
@@ -63,6 +64,20 @@ impl Protocol for Declarations {
             }
             self.dead_letters.lock().extend(letters.drain(..).map(|it| (body(&it.payload), it.reason)));
         })
+    }
+
+    fn home<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, Result<u64, QueueError>> {
+        Box::pin(async { Ok(self.homes.lock().get(&queue.id).copied().unwrap_or(queue.home)) })
+    }
+
+    fn move_home<'a>(
+        &'a self,
+        queue: &'a QueueSpec,
+        _: u64,
+        to: u64,
+    ) -> BoxFuture<'a, Result<(), QueueError>> {
+        self.homes.lock().insert(queue.id, to);
+        Box::pin(async { Ok(()) })
     }
 
     fn deleted<'a>(&'a self, queue: &'a QueueSpec) -> BoxFuture<'a, ()> {
