@@ -94,7 +94,11 @@ pub(super) async fn redrive(visit: &Visit<'_>) -> RestResult<Outcome> {
             if request.dry_run {
                 return message_pages::dead_letters(visit, Some(result)).await;
             }
-            return Ok(visit.show_result("dead-letters", &["topic", "key", "filter", "to"], result));
+            return Ok(visit.show_result(
+                "dead-letters",
+                &["topic", "key", "filter", "to", "toSubscription"],
+                result,
+            ));
         }
     }
 }

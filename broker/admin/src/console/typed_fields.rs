@@ -29,7 +29,7 @@ pub(super) fn trim(page: &str, is_post: bool, fields: &mut BTreeMap<String, Stri
     let typed: &[&str] = match (is_post, page) {
         (true, "topics" | "namespace" | "queues" | "exchanges") | (false, "explain") => &["name"],
         (true, "schema") if !fields.contains_key("exists") => &["name"],
-        (true, "queue" | "dead-letters") => &["to"],
+        (true, "queue" | "dead-letters") => &["to", "toSubscription"],
         (true, "bindings") if is("page", "queue") => &["source"],
         (true, "bindings") => &["destination"],
         (true, "login") => &["user"],

@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::error::coded;
 use crate::output::escape;
 use crate::partitions::{each, each_subscribed};
-use crate::refusal::status_of;
+use crate::refusal::{status_of, unless_unsupported};
 use crate::resource::Resource;
 use crate::session::Session;
 use crate::units::plural;
@@ -81,7 +81,10 @@ impl Loss {
             return Ok(Self::Exactly(0));
         }
         let resource = owner.at("policyLoss").with("policy", policy.name).with_optional("value", value);
-        let counted = client.wait_for(Method::GET, &resource).await;
+        let Some(counted) = unless_unsupported(client.wait_for(Method::GET, &resource).await).transpose()
+        else {
+            return Ok(Self::Unknown("the broker runs an older release".to_owned()));
+        };
         let counted = counted.and_then(|body| Ok(serde_json::from_slice::<PolicyLoss>(&body)?));
         if let Ok(PolicyLoss { rows: rows @ 1.., .. }) = counted {
             return Ok(Self::Rows(rows));
