@@ -21,6 +21,9 @@ pub const MQTT_TOPIC: &str = "mqtt";
 /// The most partitions of that topic that MQTT uses, because every session shard reads all of them.
 pub const MQTT_PARTITIONS_MAX: u32 = 64;
 
+/// With a shard's number, the topic to which it moves the messages of offline sessions. Only administrators may use it.
+pub const MQTT_QUEUES_PREFIX: &str = "__mqtt-queues-";
+
 /// The topic property in which MQTT records how many partitions it reads.
 pub const MQTT_COUNT_PROPERTY: &str = "mqtt.partitions";
 
@@ -104,7 +107,7 @@ pub const QUEUE_SUBSCRIPTIONS: &[&str] = &[AMQP_SUBSCRIPTION];
 #[must_use]
 pub fn holds_waiting_messages(topic: &TopicName) -> bool {
     [HALF_MESSAGE_TOPIC, DELAYED_TOPIC, TIMER_TOPIC].contains(&topic.base_local())
-        || topic.base_local().starts_with(UNREADABLE_PREFIX)
+        || [UNREADABLE_PREFIX, MQTT_QUEUES_PREFIX].iter().any(|prefix| topic.base_local().starts_with(prefix))
 }
 
 /// Whether a topic holds a package. It keeps its messages until it is deleted, and is not replicated.
@@ -123,7 +126,9 @@ pub fn is_system_topic(topic: &TopicName) -> bool {
 #[must_use]
 pub fn holds_failed_messages(topic: &TopicName) -> bool {
     let name = topic.base_local();
-    [RETRY_PREFIX, DEAD_LETTER_PREFIX, UNREADABLE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+    [RETRY_PREFIX, DEAD_LETTER_PREFIX, UNREADABLE_PREFIX, MQTT_QUEUES_PREFIX]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
         || name == TIMER_TOPIC
 }
 

@@ -78,3 +78,43 @@ def test_queued_messages_outlive_their_ledgers(binary: str, tmp_path: Path) -> N
             client = connect(mqtt, abandoned, name)
             client.publish(name, b"later")
             assert client.receive(len(expected) + 1) == [*expected, b"later"]
+
+
+@pytest.mark.full
+@pytest.mark.slow(1)
+def test_the_traffic_of_others_drops_nothing(binary: str, tmp_path: Path) -> None:
+    """The queues are too large or too long to park, and far below the limit, which only the other traffic exceeds."""
+    own = {"large": [bytes([number]) * 100_000 for number in range(100)], "long": payloads(5000)}
+    settings = variables("standalone_broker", ledger_entries="100")
+    with (
+        Server(binary, tmp_path / "data", ports=["mqtt", *PLAIN_PORTS], environment=settings) as server,
+        Mqtt(server.address) as mqtt,
+    ):
+        namespace = server.create_tenant("devices")
+
+        def stored(topic: str) -> int:
+            return int(server.rest("GET", f"persistent/{namespace}/{topic}/stats")["storageSize"])
+
+        def backlog_of_queues() -> int:
+            names = server.rest("GET", f"persistent/{namespace}?includeSystemTopic=true")
+            paths = [name.replace("://", "/") for name in names if "__mqtt-queues-" in name]
+            return sum(server.rest("GET", f"{path}/stats")["backlogSize"] for path in paths)
+
+        server.rest("PUT", f"persistent/{namespace}/mqtt/partitions", 1)
+        server.rest("PUT", f"namespaces/{namespace}/property/mqtt.offline-hold-bytes/{20 << 20}")
+        for name in own:
+            connect(mqtt, namespace, name).subscribe(name).close()
+        connect(mqtt, namespace, "worker").subscribe("$share/group/long").close()
+        publisher = connect(mqtt, namespace, "publisher")
+        for name, messages in own.items():
+            publisher.publish(name, *messages)
+        publisher.publish("telemetry", *[bytes(1 << 20)] * 25, *payloads(200))
+        wait_until(lambda: stored("mqtt-partition-0") < 100_000, "the ledgers are deleted", 120)
+        assert metric(server.http, "geminga_mqtt_messages_dropped_total") == [0]
+        assert 1_000_000 < backlog_of_queues() < 12_000_000
+        server.restart()
+        for name in own:
+            connect(mqtt, namespace, "publisher").publish(name, b"later")
+        for name, messages in (*own.items(), ("worker", own["long"])):
+            assert connect(mqtt, namespace, name).receive(len(messages) + 1) == [*messages, b"later"]
+        wait_until(lambda: backlog_of_queues() == 0, "the copies are released", 120)

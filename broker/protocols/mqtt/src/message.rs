@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use bytestring::ByteString;
+use geminga_bookie_client::entry::HEADER_LEN;
 use geminga_broker_gateway::bridge::Bridged;
 use geminga_broker_rules::quota::Arrival;
 use prost::encoding::{decode_varint, encode_varint};
@@ -92,5 +93,10 @@ impl Message {
             self.user_properties.iter().map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len());
         let binary = self.payload.len() + self.correlation_data.as_ref().map_or(0, Bytes::len);
         size_of::<Self>() + binary + texts.map(|text| text.len()).chain(properties).sum::<usize>()
+    }
+
+    /// A little less than its size in the log.
+    pub(crate) fn stored_size(&self) -> u64 {
+        (HEADER_LEN + self.size() - size_of::<Self>() - size_of_val(&self.user_properties[..])) as u64
     }
 }

@@ -151,6 +151,14 @@ impl PolicyResolver {
             target,
             storage_class: target.map_or(self.default_class, Target::class),
         };
+        if name.base_local().starts_with(reserved::MQTT_QUEUES_PREFIX) {
+            // Only the rows of one MQTT shard know what is in it.
+            policies.auto_create_subscriptions = true;
+            policies.subscription_expiry_ms = None;
+            policies.replication_targets = Default::default();
+            policies.compaction_threshold = None;
+            policies.backlog.retention = Retention::NONE;
+        }
         let inherited = levels.namespace.and_then(|n| n.retention_policies);
         if let Some(cleanup) =
             records.topic.as_ref().and_then(|it| Cleanup::of(it, inherited, compaction_threshold))

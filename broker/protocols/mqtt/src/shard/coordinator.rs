@@ -1,6 +1,7 @@
 //! A loaded shard: locks its state, and writes the rows that each change produces.
 
 use super::deps::Deps;
+use super::segment_store::SegmentStore;
 use super::statistics::Traffic;
 use crate::log::{Batch, Log, LogError};
 use crate::names::has_wildcard;
@@ -15,6 +16,7 @@ use geminga_broker_rules::TopicError;
 use geminga_common::clock::Mono;
 use geminga_common::names::NamespaceName;
 use parking_lot::Mutex;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -104,6 +106,7 @@ pub(crate) struct Coordinator {
     /// Cancelled when this broker has lost the shard.
     pub(crate) ended: CancellationToken,
     state: Mutex<ShardState>,
+    pub(super) segments: SegmentStore,
     pub(super) uses: Uses,
     pub(crate) traffic: Traffic,
     pub(super) tail: watch::Sender<TailStatus>,
@@ -114,6 +117,7 @@ pub(crate) struct Coordinator {
 impl Coordinator {
     pub(super) fn new(deps: Arc<Deps>, shard: Arc<Shard>, state: ShardState) -> Self {
         Self {
+            segments: SegmentStore::new(deps.core.clone(), shard.id().clone()),
             deps,
             shard,
             ended: CancellationToken::new(),
@@ -169,7 +173,7 @@ impl Coordinator {
         self.with(|state| (state.log_id() == log.id()).then(|| change(state))).ok_or(LogError::Deleted)
     }
 
-    /// Like [`Log::fetch`], for queued messages, which may be parked.
+    /// Like [`Log::fetch`], for queued messages, which may be parked or moved.
     pub(crate) async fn read(&self, log: &Log, partition: u32, indexes: &[u64]) -> Result<Batch, LogError> {
         let is_parked =
             || self.with(|state| indexes.first().is_some_and(|at| *at < state.parked.boundary(partition)));
@@ -181,10 +185,45 @@ impl Coordinator {
             }
         }
         let floor = log.floor(partition).await?;
-        self.with_log(log, |state| {
-            state.parked.apply_floor(partition, floor, &mut state.changes);
-            state.parked.read(partition, indexes)
-        })
+        self.with_log(log, |state| state.parked.apply_floor(partition, floor, &mut state.changes))?;
+        let mut batch = Box::pin(self.read_below_boundary(log, partition, indexes)).await?;
+        batch.messages.retain(|stored| stored.message.time_ms >= floor.time_ms);
+        Ok(batch)
+    }
+
+    async fn read_below_boundary(
+        &self,
+        log: &Log,
+        partition: u32,
+        indexes: &[u64],
+    ) -> Result<Batch, LogError> {
+        let first = (partition, indexes.first().copied().unwrap_or(0));
+        loop {
+            let found = self.with_log(log, |state| match state.parked.segments.at(first) {
+                Some(segment) if Some(&segment.first) <= indexes.last() => {
+                    ControlFlow::Continue(segment.clone())
+                }
+                _ => ControlFlow::Break(state.parked.read(partition, indexes)),
+            });
+            let segment = match found? {
+                ControlFlow::Continue(segment) => segment,
+                ControlFlow::Break(batch) => return Ok(batch),
+            };
+            if let Some(moved) = self.segments.read(&segment).await? {
+                return self
+                    .with_log(log, |state| state.parked.read_with(partition, indexes, segment.last, &moved));
+            }
+            // A compaction may have replaced it. If not, an administrator has dropped it.
+            self.with_log(log, |state| {
+                if state.parked.segments.at(first) == Some(&segment) {
+                    self.deps.warn(
+                        self.namespace(),
+                        &"messages of offline sessions were deleted from their topic",
+                    );
+                    state.parked.segments.remove((partition, segment.last), &mut state.changes);
+                }
+            })?;
+        }
     }
 
     /// Runs the reads of a backlog.

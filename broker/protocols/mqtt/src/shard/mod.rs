@@ -6,6 +6,7 @@
 //! | `coordinator` | a loaded shard: its state, and the writing of its rows |
 //! | `tail`, `fronts` | reads and holds the log; the order between its partitions |
 //! | `parking` | copies queued messages out of the log |
+//! | `moving`, `segment_store` | moves longer queues out of the log; the topic that gets them |
 //! | `timers` | expiry, wills and periodic writes |
 //! | `idle` | decides whether a shard can leave memory |
 //! | `requests` | requests to shards on any broker, including the inventory |
@@ -19,8 +20,10 @@ mod deps;
 mod fronts;
 pub(crate) mod group_link;
 mod idle;
+mod moving;
 mod parking;
 mod requests;
+mod segment_store;
 mod service;
 mod statistics;
 mod tail;

@@ -1,9 +1,11 @@
 //! Copies the few old messages that a shard still needs into its rows, so that its holds can advance.
 
 use super::coordinator::Coordinator;
+use super::moving;
 use crate::log::{Log, LogError};
 use crate::state::offline::{self, Dropped, HoldLimits};
 use futures::future::try_join_all;
+use geminga_common::metadata::cluster_level::Level;
 use std::convert::Infallible;
 use std::num::ParseIntError;
 use std::time::Duration;
@@ -15,7 +17,7 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(15);
 const LIST_READS_MAX: usize = 256;
 /// The namespace property that says how long an offline queue may hold the log.
 const HOLD_PROPERTY: &str = "mqtt.offline-hold-seconds";
-/// The one that says how many bytes of the log it may hold.
+/// The one that says how many bytes its messages may take. It holds no more of the log either.
 const BYTES_PROPERTY: &str = "mqtt.offline-hold-bytes";
 /// The default in namespaces from cluster level 8 on. It spares a busy subscriber that only restarts.
 const DEFAULT_BYTES: u64 = 10 << 30;
@@ -29,6 +31,7 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
         let below = shard.with_log(log, |state| state.parked.latest())?;
         let seen = shard.uses.count();
         sleep(INTERVAL).await;
+        shard.segments.clear_cache();
         let limits = limits(shard);
         let hold_ms = limits.time_ms;
         let round = (below, shard.deps.now_ms() / (hold_ms / CHECKS_PER_HOLD).max(1), limits);
@@ -49,6 +52,10 @@ pub(super) async fn run(shard: &Coordinator, log: &Log) -> Result<Infallible, Lo
                 && report(shard, shard.with_log(log, offline::make_room)?)
             {}
         }
+        if let Err(error) = Box::pin(moving::run(shard, log, &round.0, limits.bytes)).await {
+            shard.deps.report(shard.namespace(), error);
+            is_complete = false;
+        }
         handled = is_complete.then_some(round);
     }
 }
@@ -66,10 +73,12 @@ pub(super) fn limits(shard: &Coordinator) -> HoldLimits {
         Some(limit)
     };
     let time_ms = limit(HOLD_PROPERTY).map_or(u64::MAX, |seconds| seconds.saturating_mul(1000));
+    let may_move = shard.deps.core.has_level(Level::SAFE_DEFAULTS)
+        && !shard.maintain(|state| state.parked.segments.is_full()).0;
     match limit(BYTES_PROPERTY) {
-        Some(bytes) => HoldLimits { time_ms, bytes, grace_ms: 0 },
+        Some(bytes) => HoldLimits { time_ms, bytes, grace_ms: 0, may_move },
         None if policies.bounds_sessions => {
-            HoldLimits { time_ms, bytes: DEFAULT_BYTES, grace_ms: DEFAULT_GRACE_MS }
+            HoldLimits { time_ms, bytes: DEFAULT_BYTES, grace_ms: DEFAULT_GRACE_MS, may_move }
         }
         None => HoldLimits { time_ms, ..HoldLimits::NONE },
     }
@@ -98,7 +107,7 @@ async fn list_overflows(shard: &Coordinator, log: &Log) -> Result<bool, LogError
             if reads.next().is_none() {
                 return Ok(false);
             }
-            let batch = log.fetch(read.0, &read.1).await?;
+            let batch = shard.read(log, read.0, &read.1).await?;
             shard.with_log(log, |state| offline::list(state, queue, (read, batch)))?;
         }
     }

@@ -2,7 +2,7 @@
 
 use super::coordinator::Coordinator;
 use super::fronts::{Fronts, behind};
-use super::parking;
+use super::{moving, parking};
 use crate::log::{Hold, Log, LogError, Stored};
 use crate::state::ShardState;
 use futures::future::{select_all, try_join_all};
@@ -56,6 +56,8 @@ async fn follow(shard: &Coordinator) -> Result<(), LogError> {
         result = checkpoints(shard, log) => result?,
     }
     hold_all(Hold::Release).await?;
+    shard.with(|state| state.parked.segments.clear(&mut state.changes));
+    moving::release(shard).await?;
     shard.with(ShardState::unbind);
     Ok(())
 }

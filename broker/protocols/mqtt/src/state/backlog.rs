@@ -82,10 +82,14 @@ pub(super) struct Backlog {
     loaded_bytes: usize,
     /// While a client is connected, the first indexes that it may receive with QoS 0.
     live_from: Option<Vec<u64>>,
-
+    /// The size and the number of the messages that were offered and not sent. They give the average size.
+    sized_bytes: u64,
+    sized_messages: u64,
+    /// It is offline and holds too much of the log, but its own messages are within the limit.
+    pub(super) must_move: bool,
     /// Its clients have been offline for so long that it may no longer hold the log.
     pub(super) is_abandoned: bool,
-    /// It is abandoned because it has held too much of the log. That lasts until a client connects.
+    /// It is abandoned because it has exceeded the limit in bytes. That lasts until a client connects.
     pub(super) is_oversized: bool,
     /// Messages were dropped since it was abandoned, so no further ones are listed.
     pub(super) is_full: bool,
@@ -116,9 +120,14 @@ impl Backlog {
 
     pub(super) fn connect(&mut self, live_from: Vec<u64>) {
         self.live_from.get_or_insert(live_from);
+        self.must_move = false;
         self.is_abandoned = false;
         self.is_oversized = false;
         self.is_full = false;
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.live_from.is_some()
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -155,6 +164,8 @@ impl Backlog {
             return false;
         }
         self.partition(number).end = index + 1;
+        self.sized_bytes += message.stored.message.stored_size();
+        self.sized_messages += 1;
         if self.live_from.is_some()
             && self.loaded_bytes < LOADED_BYTES_MAX
             && self.first_unloaded().next().is_none()
@@ -201,6 +212,9 @@ impl Backlog {
     pub(super) fn pop(&mut self) -> Option<Loaded> {
         let message = self.loaded.pop_front()?;
         self.loaded_bytes -= message.stored.message.size();
+        self.sized_messages = self.sized_messages.saturating_sub(1);
+        let rest = self.sized_bytes.saturating_sub(message.stored.message.stored_size());
+        self.sized_bytes = if self.sized_messages == 0 { 0 } else { rest };
         self.partition(message.partition).sent = message.stored.index + 1;
         if self.loaded.is_empty() {
             self.loaded.shrink_to(4);
@@ -216,10 +230,24 @@ impl Backlog {
     pub(super) fn held_bytes(&self, floors: &[Floor], ends: &[u64]) -> u64 {
         let held = |((partition, floor), end): ((&Partition, &Floor), &u64)| {
             let parked = floor.index.checked_sub(1).map_or(0, |last| partition.listed.rank(last));
-            let first = partition.listed.select(parked).or(partition.overflow_from)?;
+            let overflow_from = partition.overflow_from.filter(|_| partition.end > floor.index);
+            let first = partition.listed.select(parked).or(overflow_from)?;
             Some(end.saturating_sub(first.max(floor.index)).saturating_mul(floor.message_bytes))
         };
         self.partitions.iter().zip(floors).zip(ends).filter_map(held).sum()
+    }
+
+    /// About the bytes of its own messages. Those that release 0.4 has queued have the average size of the log's.
+    pub(super) fn own_bytes(&self, floors: &[Floor]) -> u64 {
+        let of_log =
+            || floors.iter().map(|floor| floor.message_bytes).filter(|bytes| *bytes > 0).min().unwrap_or(0);
+        self.count().saturating_mul(self.sized_bytes.checked_div(self.sized_messages).unwrap_or_else(of_log))
+    }
+
+    /// A partition's overflow range.
+    pub(super) fn overflow(&self, number: u32) -> Option<Range<u64>> {
+        let partition = self.partitions.get(number as usize)?;
+        Some(partition.overflow_from?..partition.end)
     }
 
     /// Positions that include the oldest message of each partition.
@@ -337,12 +365,11 @@ impl Backlog {
         }
     }
 
-    /// Adds a partition's loaded and listed messages to `indexes`, and returns the start of its overflow range.
-    pub(super) fn add_queued(&self, number: u32, indexes: &mut RoaringTreemap) -> Option<u64> {
-        let partition = self.partitions.get(number as usize)?;
+    /// Adds a partition's loaded and listed messages to `indexes`.
+    pub(super) fn add_queued(&self, number: u32, indexes: &mut RoaringTreemap) {
+        let Some(partition) = self.partitions.get(number as usize) else { return };
         indexes.extend(self.loaded.iter().filter(|it| it.partition == number).map(|it| it.stored.index));
         *indexes |= &partition.listed;
-        partition.overflow_from
     }
 
     /// The next read of an overflow range, if no client is going to read it and the bitmaps have room.
@@ -394,7 +421,11 @@ impl Backlog {
             overflow_from: partition.overflow_from,
             overflow_count: partition.overflow_count,
         });
-        BacklogRow { partitions: rows.collect() }
+        BacklogRow {
+            partitions: rows.collect(),
+            sized_bytes: self.sized_bytes,
+            sized_messages: self.sized_messages,
+        }
     }
 
     pub(super) fn from_row(row: BacklogRow) -> Self {
@@ -406,7 +437,12 @@ impl Backlog {
                 });
                 Partition { listed: indexes.collect(), overflow_from, overflow_count, end, sent: 0 }
             });
-        Self { partitions: partitions.collect(), ..Self::default() }
+        Self {
+            partitions: partitions.collect(),
+            sized_bytes: row.sized_bytes,
+            sized_messages: row.sized_messages,
+            ..Self::default()
+        }
     }
 
     /// Removes the messages that were sent after the row was written.

@@ -60,7 +60,7 @@ pub(crate) struct Group {
     offline_ms: Option<u64>,
 }
 
-fn filter_of(name: &str) -> &str {
+pub(super) fn filter_of(name: &str) -> &str {
     split_shared(name).map_or(name, |(_, filter)| filter)
 }
 

@@ -1,7 +1,8 @@
 //! Prepares the queues of offline sessions and groups for parking.
 //!
-//! A queue is abandoned when its clients have been offline for longer than the namespace allows, or it holds more of
-//! the log than that allows. It then keeps only the messages that can be parked, oldest first. No other queue loses a message here.
+//! A queue is abandoned when its clients have been offline for longer than the namespace allows, or its own messages
+//! take more bytes than that allows. It then keeps only the messages that can be parked, oldest first. No other queue loses a
+//! message here: one that only holds that much of the log is marked for [`super::moving`].
 
 use super::backlog::{Backlog, Fetched, Position, Wanted};
 use super::parked::BYTES_MAX;
@@ -22,10 +23,12 @@ pub(crate) struct HoldLimits {
     pub(crate) bytes: u64,
     /// How long a queue may exceed `bytes` after its last client has left.
     pub(crate) grace_ms: u64,
+    /// Whether messages can be moved out of the log. If not, `bytes` also limits the log that a queue holds.
+    pub(crate) may_move: bool,
 }
 
 impl HoldLimits {
-    pub(crate) const NONE: Self = Self { time_ms: u64::MAX, bytes: u64::MAX, grace_ms: 0 };
+    pub(crate) const NONE: Self = Self { time_ms: u64::MAX, bytes: u64::MAX, grace_ms: 0, may_move: false };
 }
 
 /// The key of a session or a group.
@@ -43,7 +46,7 @@ pub(crate) struct Dropped {
     pub(crate) newly_full: Vec<String>,
 }
 
-fn queues(state: &ShardState) -> impl Iterator<Item = (Queue, &Backlog)> {
+pub(super) fn queues(state: &ShardState) -> impl Iterator<Item = (Queue, &Backlog)> {
     let sessions = state.sessions.by_key.iter().map(|(key, it)| (Queue::Session(*key), &it.backlog));
     sessions.chain(state.groups.by_key.iter().map(|(key, it)| (Queue::Group(*key), &it.backlog)))
 }
@@ -95,9 +98,12 @@ pub(crate) fn abandon(state: &mut ShardState, floors: &[Floor], limits: HoldLimi
     let mark = |since_ms: Option<u64>, backlog: &mut Backlog| {
         let offline_ms = since_ms.map(|ms| now_ms.saturating_sub(ms.max(start_ms)));
         let is_bounded = limits.bytes < u64::MAX && offline_ms >= Some(limits.grace_ms);
-        backlog.is_oversized =
-            is_bounded && (backlog.is_oversized || backlog.held_bytes(floors, &ends) > limits.bytes);
+        let holds_too_much = is_bounded && backlog.held_bytes(floors, &ends) > limits.bytes;
+        let is_too_large =
+            if limits.may_move { backlog.own_bytes(floors) > limits.bytes } else { holds_too_much };
+        backlog.is_oversized = is_bounded && (backlog.is_oversized || is_too_large);
         backlog.is_abandoned = backlog.is_oversized || offline_ms >= Some(limits.time_ms);
+        backlog.must_move = holds_too_much && !backlog.is_abandoned;
         backlog.is_full &= backlog.is_abandoned;
     };
     state.sessions.by_key.values_mut().for_each(|it| mark(it.disconnected_ms, &mut it.backlog));

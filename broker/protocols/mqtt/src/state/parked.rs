@@ -1,6 +1,6 @@
 //! Parked messages: queued messages that were copied into rows, so that the log around them can be deleted.
 //!
-//! Each partition has a boundary. A queued message below it is parked or has been dropped, and the shard does not hold
+//! Each partition has a boundary. A queued message below it is parked, [moved](super::segments) or dropped, and the shard does not hold
 //! the log there. Backlogs and flights refer to a message by its position in either case, so order is not affected.
 //!
 //! While a parked message is queued, the shard holds the log exactly from the boundary. That is always the index of a
@@ -9,6 +9,7 @@
 
 use super::backlog::{FETCH_INDEXES_MAX, Position};
 use super::rows::{Changes, PARKED, ParkedRow, index_of};
+use super::segments::Segments;
 use crate::format::{self, Summary};
 use crate::log::{Batch, Floor, Stored};
 use bytes::Bytes;
@@ -45,6 +46,8 @@ impl Plan {
 #[derive(Default)]
 pub(crate) struct Parked {
     entries: BTreeMap<Position, Bytes>,
+    /// The other queued messages below the boundaries.
+    pub(crate) segments: Segments,
     bytes: usize,
     pub(super) boundaries: Vec<u64>,
     /// The highest boundaries that plans can reach.
@@ -53,7 +56,7 @@ pub(crate) struct Parked {
     latest: Vec<u64>,
 }
 
-fn name_of((partition, index): Position) -> String {
+pub(super) fn name_of((partition, index): Position) -> String {
     format!("{partition}/{index}")
 }
 
@@ -66,7 +69,7 @@ fn raise(indexes: &mut Vec<u64>, partition: u32, index: u64) {
 
 impl Parked {
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.is_empty() && self.segments.is_empty()
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -115,12 +118,18 @@ impl Parked {
     }
 
     pub(super) fn clear(&mut self, changes: &mut Changes) {
-        std::mem::take(self).entries.into_keys().for_each(|at| changes.delete(PARKED, &name_of(at)));
+        let Self { entries, mut segments, .. } = std::mem::take(self);
+        entries.into_keys().for_each(|at| changes.delete(PARKED, &name_of(at)));
+        segments.clear(changes);
+        self.segments = segments;
     }
 
     /// Removes the messages that would have been dropped if they were still in the log.
     pub(crate) fn apply_floor(&mut self, partition: u32, floor: Floor, changes: &mut Changes) {
         let boundary = self.boundary(partition);
+        self.segments.retain(partition, changes, |segment| {
+            floor.index <= boundary && segment.newest_ms >= floor.time_ms
+        });
         let is_expired =
             |entry: &Bytes| Summary::of(entry).is_some_and(|it| it.message.time_ms < floor.time_ms);
         let dropped: Vec<_> = self
@@ -183,6 +192,34 @@ impl Parked {
     /// Moves the boundary as far as a plan was carried out. The next checkpoint stores it.
     pub(crate) fn finish(&mut self, plan: &Plan) {
         raise(&mut self.boundaries, plan.partition, plan.indexes.min().unwrap_or(plan.until));
+    }
+
+    /// Keeps new subscriptions from adding messages below an index, because the queued ones are about to be moved.
+    pub(super) fn plan_move(&mut self, (partition, until): Position) {
+        raise(&mut self.planned, partition, until);
+    }
+
+    /// Moves a boundary to a committed message, after the queued ones before it were moved.
+    pub(crate) fn finish_move(&mut self, (partition, until): Position) {
+        raise(&mut self.boundaries, partition, until);
+    }
+
+    /// Like [`Self::read`], up to the index `last` of a segment with these messages.
+    pub(crate) fn read_with(
+        &self,
+        partition: u32,
+        indexes: &[u64],
+        last: u64,
+        moved: &[Arc<Stored>],
+    ) -> Batch {
+        let mut batch = self.read(partition, &indexes[..indexes.partition_point(|index| *index <= last)]);
+        let is_wanted = |stored: &&Arc<Stored>| indexes.binary_search(&stored.index).is_ok();
+        let from = moved.partition_point(|stored| Some(&stored.index) < indexes.first());
+        let wanted = moved[from..].iter().take_while(|stored| stored.index < batch.next).filter(is_wanted);
+        batch.messages.extend(Vec::from_iter(wanted.cloned()));
+        batch.messages.sort_by_key(|stored| stored.index);
+        batch.messages.dedup_by_key(|stored| stored.index);
+        batch
     }
 
     /// Reads some of the ascending indexes that are below the boundary.

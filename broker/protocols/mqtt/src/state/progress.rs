@@ -25,6 +25,12 @@ impl ShardState {
         }
         state.saved_progress = state.progress.clone();
         state.parked.boundaries.clone_from(&state.progress.boundaries);
+        // A crash has interrupted these moves, so the messages are still in the log.
+        for partition in state.parked.segments.partitions() {
+            let boundary = state.parked.boundary(partition);
+            state.parked.segments.retain(partition, &mut state.changes, |segment| segment.last < boundary);
+        }
+        state.parked.segments.has_freed |= state.progress.added_bytes + state.progress.compacted_bytes > 0;
         Some(state)
     }
 
@@ -32,6 +38,7 @@ impl ShardState {
         match (letter, self.sessions.named(name), self.groups.named(name)) {
             (rows::PROGRESS, ..) => self.progress = decode(value)?,
             (rows::PARKED, ..) => self.parked.insert(decode(value)?),
+            (rows::SEGMENT, ..) => self.parked.segments.restore(decode(value)?),
             (rows::GROUP, ..) => _ = self.groups.get_or_insert(name, decode(value)?),
             (rows::SESSION, ..) => {
                 let mut row: SessionRow = decode(value)?;
@@ -170,6 +177,13 @@ impl ShardState {
         self.sessions.by_key.values().flat_map(|it| it.outbound.positions()).chain(self.groups.unacked())
     }
 
+    /// The queued messages of a partition, without those in overflow ranges.
+    pub(super) fn queued(&self, partition: u32) -> RoaringTreemap {
+        let mut queued = self.unacked().filter(|at| at.0 == partition).map(|at| at.1).collect();
+        self.backlogs().for_each(|backlog| backlog.add_queued(partition, &mut queued));
+        queued
+    }
+
     /// Positions that include the oldest queued message of each partition.
     fn oldest(&self) -> impl Iterator<Item = Position> {
         self.backlogs().flat_map(Backlog::oldest).chain(self.unacked())
@@ -179,7 +193,8 @@ impl ShardState {
     pub(crate) fn apply_floors(&mut self, page: &Page, floors: &[Floor]) {
         for (partition, &floor) in (0..).zip(floors) {
             self.parked.apply_floor(partition, floor, &mut self.changes);
-            let below = (partition, floor.index.max(self.parked.boundary(partition)));
+            let first_moved = self.parked.segments.first(partition).unwrap_or(u64::MAX);
+            let below = (partition, floor.index.max(self.parked.boundary(partition)).min(first_moved));
             let parked = self.parked.indexes(partition);
             self.sessions.drop_below(page, below, &parked);
             self.groups.drop_below(below, &parked);
@@ -222,9 +237,13 @@ impl ShardState {
         // A parked message is deleted only after the rows that refer to it.
         self.checkpoint();
         let plan = |(partition, floor): (u32, &Floor)| {
-            let mut queued: RoaringTreemap =
-                self.unacked().filter(|at| at.0 == partition).map(|at| at.1).collect();
-            let overflow_from = self.backlogs().filter_map(|it| it.add_queued(partition, &mut queued)).min();
+            let queued = self.queued(partition);
+            let overflows: Vec<_> =
+                self.backlogs().filter_map(|backlog| backlog.overflow(partition)).collect();
+            self.parked.segments.keep_queued(partition, &queued, &overflows, &mut self.changes);
+            let boundary = self.parked.boundary(partition);
+            let overflow_from =
+                overflows.iter().filter(|range| range.end > boundary).map(|range| range.start).min();
             let range = floor.index..index_of(below, partition);
             let abandoned = offline::abandoned_indexes(self, partition);
             self.parked.plan(partition, queued, &abandoned, range, overflow_from, &mut self.changes)

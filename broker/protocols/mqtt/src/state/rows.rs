@@ -13,6 +13,7 @@
 //! | `g` | `$share/group/filter` | [`BacklogRow`] | every second |
 //! | `W` | the will's id, in decimal | [`Will`] | before CONNACK; at disconnect |
 //! | `M` | partition, `/`, index, in decimal | [`ParkedRow`] | before the boundary passes it |
+//! | `N` | partition, `/`, last index, in decimal | [`SegmentRow`] | the same; from cluster level 9 on |
 //! | `P` | empty | [`ProgressRow`] | last in a checkpoint |
 //!
 //! A row with a small letter sorts after the row of its session or group, and is deleted after it.
@@ -31,6 +32,7 @@ pub(super) const GROUP: u8 = b'G';
 pub(super) const GROUP_BACKLOG: u8 = b'g';
 pub(super) const WILL: u8 = b'W';
 pub(super) const PARKED: u8 = b'M';
+pub(super) const SEGMENT: u8 = b'N';
 pub(super) const PROGRESS: u8 = b'P';
 /// The kinds of rows that hold a message.
 pub(crate) const WITH_MESSAGES: &[u8] = &[WILL, PARKED];
@@ -169,6 +171,11 @@ pub(crate) struct Scan {
 pub(crate) struct BacklogRow {
     #[prost(message, repeated, tag = "1")]
     pub(crate) partitions: Vec<PartitionRow>,
+    /// The size and the number of the messages from which the average size is taken. Release 0.4 ignores them.
+    #[prost(uint64, tag = "2")]
+    pub(crate) sized_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) sized_messages: u64,
 }
 
 /// A backlog's part in one partition.
@@ -250,6 +257,38 @@ pub(crate) struct ParkedRow {
     pub(crate) entry: Bytes,
 }
 
+/// Queued messages of one partition that were moved to the shard's own topic. They are stored there as a [`SegmentBody`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SegmentRow {
+    #[prost(uint32, tag = "1")]
+    pub(crate) partition: u32,
+    /// The index of the first message in the log.
+    #[prost(uint64, tag = "2")]
+    pub(crate) first: u64,
+    /// No message has a higher index.
+    #[prost(uint64, tag = "3")]
+    pub(crate) last: u64,
+    /// The latest time of arrival.
+    #[prost(uint64, tag = "4")]
+    pub(crate) newest_ms: u64,
+    /// The indexes of the body's pieces in the shard's topic.
+    #[prost(uint64, repeated, tag = "5")]
+    pub(crate) pieces: Vec<u64>,
+    /// The size of the body.
+    #[prost(uint64, tag = "6")]
+    pub(crate) bytes: u64,
+    /// The CRC32C of the body.
+    #[prost(fixed32, tag = "7")]
+    pub(crate) checksum: u32,
+}
+
+/// Messages with ascending indexes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SegmentBody {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) messages: Vec<ParkedRow>,
+}
+
 /// It has positions whenever the shard may hold the log.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ProgressRow {
@@ -264,4 +303,9 @@ pub(crate) struct ProgressRow {
     /// When parking first ran. Earlier time offline does not count, so raising the cluster level drops nothing at once.
     #[prost(uint64, optional, tag = "4")]
     pub(crate) parking_since_ms: Option<u64>,
+    /// The bytes of segments that the last compaction has kept, and that were added since.
+    #[prost(uint64, tag = "5")]
+    pub(crate) compacted_bytes: u64,
+    #[prost(uint64, tag = "6")]
+    pub(crate) added_bytes: u64,
 }

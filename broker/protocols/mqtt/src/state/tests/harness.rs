@@ -135,6 +135,7 @@ impl World {
                     time_ms: self.hold_ms.unwrap_or(u64::MAX),
                     bytes: self.hold_bytes.unwrap_or(u64::MAX),
                     grace_ms: 1000,
+                    may_move: false,
                 };
                 let (plans, dropped) = self.state.plan_parking(&below, &self.floors(0), limits, self.now_ms);
                 self.plans = plans;

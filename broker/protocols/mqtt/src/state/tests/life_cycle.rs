@@ -190,7 +190,10 @@ fn rows_match_their_golden_bytes() {
     );
     let partitions =
         vec![PartitionRow { deltas: vec![1], end: 2, overflow_from: Some(3), overflow_count: 4 }];
-    golden(&BacklogRow { partitions }, "01 0a09 0a0101 1002 1803 2004");
+    golden(
+        &BacklogRow { partitions, sized_bytes: 5, sized_messages: 6 },
+        "01 0a09 0a0101 1002 1803 2004 1005 1806",
+    );
     golden(
         &GroupRow { from: vec![1], members: vec![Member { client_id: a(), token: 2 }], offline_ms: None },
         "01 0a0101 1205 0a0161 1002",
