@@ -21,6 +21,13 @@ def connect(mqtt: Mqtt, namespace: str, name: str) -> Client:
     return mqtt.client(name, persistent=True, login=(namespace, "none"))
 
 
+def moved_bytes(server: Server, namespace: str) -> list[int]:
+    """For each shard that has moved messages."""
+    names = server.rest("GET", f"persistent/{namespace}?includeSystemTopic=true")
+    paths = [name.replace("://", "/") for name in names if "__mqtt-queues-" in name]
+    return [server.rest("GET", f"{path}/stats")["backlogSize"] for path in paths]
+
+
 def leave_messages(mqtt: Mqtt, namespace: str) -> None:
     connect(mqtt, namespace, "worker").subscribe("$share/group/commands").close()
     device = mqtt.client("device", persistent=True, login=(namespace, "none"), ReceiveMaximum=1).subscribe("commands")
@@ -95,11 +102,6 @@ def test_the_traffic_of_others_drops_nothing(binary: str, tmp_path: Path) -> Non
         def stored(topic: str) -> int:
             return int(server.rest("GET", f"persistent/{namespace}/{topic}/stats")["storageSize"])
 
-        def backlog_of_queues() -> int:
-            names = server.rest("GET", f"persistent/{namespace}?includeSystemTopic=true")
-            paths = [name.replace("://", "/") for name in names if "__mqtt-queues-" in name]
-            return sum(server.rest("GET", f"{path}/stats")["backlogSize"] for path in paths)
-
         server.rest("PUT", f"persistent/{namespace}/mqtt/partitions", 1)
         server.rest("PUT", f"namespaces/{namespace}/property/mqtt.offline-hold-bytes/{20 << 20}")
         for name in own:
@@ -111,10 +113,45 @@ def test_the_traffic_of_others_drops_nothing(binary: str, tmp_path: Path) -> Non
         publisher.publish("telemetry", *[bytes(1 << 20)] * 25, *payloads(200))
         wait_until(lambda: stored("mqtt-partition-0") < 100_000, "the ledgers are deleted", 120)
         assert metric(server.http, "geminga_mqtt_messages_dropped_total") == [0]
-        assert 1_000_000 < backlog_of_queues() < 12_000_000
+        assert 1_000_000 < sum(moved_bytes(server, namespace)) < 12_000_000
         server.restart()
         for name in own:
             connect(mqtt, namespace, "publisher").publish(name, b"later")
         for name, messages in (*own.items(), ("worker", own["long"])):
             assert connect(mqtt, namespace, name).receive(len(messages) + 1) == [*messages, b"later"]
-        wait_until(lambda: backlog_of_queues() == 0, "the copies are released", 120)
+        wait_until(lambda: not any(moved_bytes(server, namespace)), "the copies are released", 120)
+
+
+@pytest.mark.full
+@pytest.mark.slow(3)
+def test_moved_messages_take_bounded_space(binary: str, tmp_path: Path) -> None:
+    """Quiet sessions keep old copies alive, a busy one replaces its own, and a dead one exceeds its limit."""
+    settings = variables("standalone_broker", ledger_entries="100")
+    with (
+        Server(binary, tmp_path / "data", ports=["mqtt", *PLAIN_PORTS], environment=settings) as server,
+        Mqtt(server.address) as mqtt,
+    ):
+        namespace = server.create_tenant("devices")
+        log = f"persistent/{namespace}/mqtt-partition-0/stats"
+        server.rest("PUT", f"persistent/{namespace}/mqtt/partitions", 1)
+        server.rest("PUT", f"namespaces/{namespace}/property/mqtt.offline-hold-bytes/{4 << 20}")
+        quiet = [f"quiet-{number}" for number in range(16)]
+        for name, topic in (*((name, "old") for name in quiet), ("busy", "new"), ("dead", "new")):
+            connect(mqtt, namespace, name).subscribe(topic).close()
+        connect(mqtt, namespace, "publisher").publish("old", *payloads(4500))
+        rounds = [[b"%d %04d " % (turn, number) * 80 for number in range(4500)] for turn in range(3)]
+        for messages in rounds:
+            publisher = connect(mqtt, namespace, "publisher")
+            publisher.publish("new", *messages)
+            publisher.publish("telemetry", *[bytes(1 << 20)] * 8, *payloads(200))
+            wait_until(lambda: server.rest("GET", log)["storageSize"] < 100_000, "the ledgers are deleted", 150)
+            busy = connect(mqtt, namespace, "busy")
+            assert busy.receive(len(messages)) == messages
+            busy.close()
+        wait_until(lambda: max(moved_bytes(server, namespace)) < 6 << 20, "the copies are compacted", 60)
+        server.restart()
+        for name in quiet:
+            assert connect(mqtt, namespace, name).receive(4500) == payloads(4500)
+        connect(mqtt, namespace, "publisher").publish("new", b"later")
+        dead = connect(mqtt, namespace, "dead")
+        assert dead.receive(4096) == rounds[0][:4096]
