@@ -1,6 +1,6 @@
 //! The topics, subscriptions and state tables that the broker itself uses.
 
-use geminga_common::names::TopicName;
+use geminga_common::names::{Domain, NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 use std::sync::LazyLock;
 
@@ -32,6 +32,22 @@ pub const MQTT_ROUTING_PROPERTY: &str = "mqtt.routing";
 
 /// The namespace property with which an administrator sets how many partitions MQTT writes to.
 pub const MQTT_ACTIVE_PROPERTY: &str = "mqtt.active-partitions";
+
+/// The namespace properties that limit how long an offline MQTT session keeps its messages, and how many bytes of them.
+pub const MQTT_HOLD_PROPERTIES: [&str; 2] = ["mqtt.offline-hold-seconds", "mqtt.offline-hold-bytes"];
+
+/// With a topic's name, the namespace property whose value is the filter of the MQTT messages to copy there.
+pub const MQTT_COPY_PREFIX: &str = "mqtt.copy.";
+
+/// The most such properties. Every message is matched against every rule.
+pub const MQTT_COPY_RULES_MAX: usize = 32;
+
+/// The topic that a copy rule names, unless it cannot get copies.
+#[must_use]
+pub fn mqtt_copy_target(namespace: &NamespaceName, local: &str) -> Option<TopicName> {
+    let topic = TopicName::new(Domain::Persistent, namespace.clone(), local).ok()?;
+    (local != MQTT_TOPIC && topic.partition_index().is_none()).then_some(topic)
+}
 
 /// A partitioned topic has this property until its subscriptions are copied to new partitions. Its value is the
 /// number of partitions that have them.

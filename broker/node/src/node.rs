@@ -25,8 +25,11 @@ use geminga_common::names::{NamespaceName, TenantName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+/// The most operations that delay a shutdown at a time, and for how long they may.
+const DELAYS_MAX: u32 = 1024;
+const DELAY_TIMEOUT: Duration = Duration::from_secs(12);
 /// The time allowed for handing all bundles over at shutdown. Kubernetes allows 30 s in total by default.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -46,6 +49,8 @@ pub struct Node {
     in_cluster: bool,
     /// Notified when a bookie has returned or was decommissioned, so that waiting ledger deletions can finish.
     bookies_settled: Arc<Notify>,
+    /// Each [`Self::delay_shutdown`] holds a permit.
+    delays: Arc<Semaphore>,
 }
 
 impl Node {
@@ -80,6 +85,7 @@ impl Node {
                 usage,
                 in_cluster,
                 bookies_settled: Arc::default(),
+                delays: Arc::new(Semaphore::new(DELAYS_MAX as usize)),
             }))
         })
     }
@@ -114,6 +120,10 @@ impl Node {
     /// the cursor logs and the write-ahead log, and ends the lease. Returns `false` if unloading and closing did not finish within `limit`.
     pub async fn drain(&self, limit: Duration) -> bool {
         let topics = &self.topics;
+        if tokio::time::timeout(DELAY_TIMEOUT, self.delays.acquire_many(DELAYS_MAX)).await.is_err() {
+            tracing::warn!("a redrive is still running; some of its messages may be sent again");
+        }
+        self.delays.close();
         if tokio::time::timeout(HANDOVER_TIMEOUT, self.balancing.leave()).await.is_err() {
             tracing::warn!("not all bundles were handed over in time; other brokers take the rest on demand");
         }
@@ -134,6 +144,12 @@ impl Node {
             tracing::warn!("the metadata store did not revoke the lease in time; it will expire by itself");
         }
         in_time
+    }
+
+    /// Makes [`Self::drain`] wait for a short operation that would leave duplicates if it were interrupted. `None` once
+    /// the broker is stopping.
+    pub async fn delay_shutdown(&self) -> Option<OwnedSemaphorePermit> {
+        self.delays.clone().acquire_owned().await.ok()
     }
 
     /// The Iceberg tables of topics.

@@ -47,6 +47,8 @@ pub struct Queue<S: Sink> {
     run: Option<(u64, usize)>,
     wanted: Option<Lane>,
     purged_below: u64,
+    /// Whether a delayed message was inserted since the last [`Self::release_delayed`].
+    has_had_delays: bool,
     furthest: u64,
     deliveries: u64,
     released: u64,
@@ -81,6 +83,7 @@ impl<S: Sink> Queue<S> {
             run: None,
             wanted: None,
             purged_below: 0,
+            has_had_delays: false,
             furthest: 0,
             deliveries: 0,
             released: 0,
@@ -170,8 +173,19 @@ impl<S: Sink> Queue<S> {
     pub fn insert_delayed(&mut self, message: Message<S::Content>, due_ms: u64) {
         if message.index >= self.purged_below {
             self.restore(message.index, Record { attempts: 0, state: State::Deferred(due_ms) });
+            self.has_had_delays = true;
         }
         self.insert(message);
+    }
+
+    /// Makes the delayed messages ready before their time. Those that wait for a retry keep waiting.
+    pub fn release_delayed(&mut self) {
+        if std::mem::take(&mut self.has_had_delays) {
+            let delayed = self.attempts.all.iter().filter(|(_, it)| it.is_delayed());
+            for (index, it) in delayed.map(|(index, it)| (*index, *it)).collect::<Vec<_>>() {
+                self.put(index, it.with(State::Ready));
+            }
+        }
     }
 
     fn enqueue(&mut self, index: u64, (lane, size): Rank) {

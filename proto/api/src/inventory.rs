@@ -128,6 +128,9 @@ pub struct AmqpQueue {
     /// Messages of other protocols that wait for their delivery time; absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delayed: Option<u64>,
+    /// Dead letters that wait for their target; absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<u64>,
 }
 
 /// An AMQP exchange.

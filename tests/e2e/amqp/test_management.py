@@ -156,7 +156,7 @@ def test_a_queue_without_a_name_is_refused(server: Server) -> None:
 def test_what_nservicebus_checks_at_its_start(api: Api, channel: Channel) -> None:
     assert api("GET", "overview")["disable_stats"] is False
     assert {it["name"]: it["state"] for it in api("GET", "feature-flags")}["stream_queue"] == "enabled"
-    queue = channel.queue(x_queue_type="quorum")
+    queue = channel.queue(x_queue_type="quorum", x_dead_letter_exchange="amq.fanout")
     api.await_fields(f"queues/%2F/{queue}", delivery_limit=20)
     api.policy(f"^{queue}$", {"delivery-limit": -1}, **{"apply-to": "quorum_queues"})
     api.await_fields(f"queues/%2F/{queue}", delivery_limit="unlimited")

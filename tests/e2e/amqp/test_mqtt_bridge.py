@@ -120,3 +120,11 @@ def test_it_is_off_by_default_and_closed_to_restricted_devices(secure: Server) -
         secure.rest("POST", "namespaces/public/default/acls", [acl | {"name": "#"}])
         device.publish("a", b"allowed", exchange="amq.topic")
         assert app.drain(queue) == [b"allowed"]
+
+
+@pytest.mark.only_geminga
+def test_a_long_topic_name_arrives_in_a_header(channel: Channel, mqtt: Mqtt) -> None:
+    first = unique("long")
+    queue = channel.bound("amq.topic", f"{first}.#")
+    mqtt.client().publish(f"{first}/{'x' * 300}", b"payload")
+    assert channel.get(queue).properties.headers["x-key"] == f"{first}.{'x' * 300}"

@@ -29,6 +29,16 @@ def test_a_delayed_message_is_routed_when_it_is_due(binary: str, channel: Channe
         channel.exchange("x-delayed-message")
 
 
+@pytest.mark.only_geminga
+def test_a_delayed_message_waits_for_room(channel: Channel) -> None:
+    exchange = delayed(channel)
+    small, large = channel.bound(exchange, "#", x_max_length=1, x_overflow="reject-publish"), channel.bound(exchange, "#")
+    channel.publish("", *payloads(3), exchange=exchange, headers={"x-delay": 100})
+    channel.await_depth(large, 3)
+    channel.consume(small, auto_ack=True)
+    assert sorted(bodies(channel.receive(3))) == channel.drain(large) == payloads(3)
+
+
 def test_delayed_messages_outlast_a_crash_and_keep_their_order(server: Server) -> None:
     with Amqp(server.address) as amqp:
         exchange = delayed(channel := amqp.channel())

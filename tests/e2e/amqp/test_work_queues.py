@@ -3,18 +3,23 @@
 import os
 import subprocess
 import sys
-from contextlib import ExitStack
+import time
+from contextlib import ExitStack, closing
+from datetime import timedelta
 from pathlib import Path
 
+import pulsar
 import pytest
 from celery import Celery
 from pika.exceptions import NackError
 
-from harness.names import TOPICS, payloads, unique
+from harness.names import NAMESPACE, TOPICS, payloads, unique
+from harness.processes import capture
 from harness.server import Server
 from harness.waiting import TIMEOUT_S
 
 from .clients import Amqp, Channel, bodies
+from .management import Api
 
 RESOURCE_ERROR = 506
 
@@ -63,6 +68,60 @@ def test_dead_letters_wait_for_their_target(server: Server, is_declared: bool) -
             channel.queue(target)
         channel.consume(target, auto_ack=True)
         assert sorted(bodies(channel.receive(5))) == payloads(5)
+
+
+@pytest.mark.parametrize("has_exchange", [True, False], ids=["full", "no-exchange"])
+def test_dead_letters_wait_by_default(server: Server, has_exchange: bool) -> None:
+    with Amqp(server.address) as amqp:
+        channel = amqp.channel()
+        exchange = channel.exchange("fanout") if has_exchange else unique("later")
+        target = channel.queue(x_max_length=2, x_overflow="reject-publish")
+        if has_exchange:
+            channel.queue_bind(target, exchange)
+        queue = channel.queue(x_dead_letter_exchange=exchange)
+        channel.publish(queue, *payloads(5))
+        for _ in range(5):
+            channel.basic_reject(channel.get(queue).tag, requeue=False)
+        # Nothing shows that the broker has tried to route them.
+        time.sleep(0.5)
+        if not has_exchange:
+            binding = {"source": exchange, "destination": target, "destination_type": "queue", "routing_key": ""}
+            definitions = {"exchanges": [{"name": exchange, "type": "fanout", "durable": True}], "bindings": [binding]}
+            Api(server.http, server.address)("POST", "definitions/%2F", definitions)
+        channel.consume(target, auto_ack=True)
+        assert sorted(bodies(channel.receive(5))) == payloads(5)
+
+
+def test_a_deletion_counts_the_dead_letters_that_wait_for_a_queue(server: Server) -> None:
+    with Amqp(server.address) as amqp:
+        channel, target = amqp.channel(), unique("target")
+        queue = channel.queue(x_dead_letter_exchange="", x_dead_letter_routing_key=target, x_max_length=1)
+        channel.publish(queue, *payloads(4))
+        arguments = ["admin", "queues", "delete", NAMESPACE, queue, "--dry-run", "--http", server.http]
+        assert "drop 4 messages" in capture(server.binary, *arguments)[1]
+        channel.consume(channel.queue(target), auto_ack=True)
+        assert sorted(bodies(channel.receive(3))) == payloads(3)
+
+
+def test_turning_delays_off_releases_the_waiting_messages(server: Server) -> None:
+    with Amqp(server.address) as amqp, closing(pulsar.Client(server.url)) as client:
+        channel = amqp.channel()
+        channel.consume(queue := channel.queue(), auto_ack=True)
+        producer = client.create_producer(queue)
+        producer.send(b"delayed", deliver_after=timedelta(hours=1))
+        producer.send(b"at once")
+        assert bodies(channel.receive(1)) == [b"at once"]
+        server.rest("POST", f"{TOPICS}/{queue}/delayedDelivery", {"active": False, "tickTime": 1000})
+        assert bodies(channel.receive(1)) == [b"delayed"]
+
+
+@pytest.mark.only_geminga
+def test_a_quorum_queue_without_dead_letters_drops_nothing(channel: Channel) -> None:
+    queue = channel.queue(x_queue_type="quorum")
+    channel.publish(queue, b"retried")
+    for _ in range(25):
+        channel.basic_nack(channel.get(queue).tag)
+    assert channel.get(queue).body == b"retried"
 
 
 def test_a_waiting_dead_letter_counts_and_lets_others_pass(server: Server) -> None:

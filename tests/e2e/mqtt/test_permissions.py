@@ -43,6 +43,7 @@ def addresses(
 ) -> Iterator[list[str]]:
     if not is_reference:
         follow_the_guide(server := request.getfixturevalue("secure"))
+        server.rest("PUT", "namespaces/public/default/property/mqtt.drop-denied-publishes/true")
         yield [server.address]
         return
     root = tmp_path_factory.mktemp("mosquitto")

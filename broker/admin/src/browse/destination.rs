@@ -101,6 +101,12 @@ impl Destinations<'_> {
         let Some(topic) = self.to.cloned().or_else(|| origin.clone()) else {
             return Ok(Err(format!("the property {ORIGIN_PROPERTY} names no topic")));
         };
+        if let Some(cluster) = letter.message.metadata.replicated_from.as_ref().filter(|_| self.to.is_none())
+        {
+            return Ok(Err(format!(
+                "it is a copy from cluster {cluster}. Redrive it there, or name the destination"
+            )));
+        }
         if let Some(reason) = self.refusal(&topic) {
             return Ok(Err(reason));
         }

@@ -17,8 +17,8 @@ use crate::state::Rest;
 use axum::http::StatusCode;
 use geminga_api::{MessageId, PartitionedTopicMetadata};
 use geminga_broker_auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
-use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, GROWING_PROPERTY};
 use geminga_broker_catalog::{self as catalog, DeletionScope, NamespaceError, lenient_json};
+use geminga_broker_catalog::reserved::{COORDINATOR_TOPIC, GROWING_PROPERTY, MQTT_COUNT_PROPERTY};
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -69,6 +69,13 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     rest.namespaces.live_policies(topic.namespace())?;
     let current = partitions_of(rest, topic).ok_or_else(no_topic)?;
     let wanted = u32::try_from(wanted).unwrap_or(0);
+    let is_used_by_mqtt =
+        rest.namespaces.partitioned(topic).is_some_and(|it| it.properties.contains_key(MQTT_COUNT_PROPERTY));
+    if is_used_by_mqtt && wanted > current {
+        return Err(RestError::precondition(format!(
+            "MQTT uses {topic}, and would neither write nor read new partitions"
+        )));
+    }
     let interrupted =
         rest.namespaces.partitioned(topic).is_some_and(|it| it.properties.contains_key(GROWING_PROPERTY));
     let is_marked_here = wanted > current && !interrupted;

@@ -9,12 +9,13 @@ use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_catalog::reserved::{
-    MQTT_ACTIVE_PROPERTY, MQTT_COUNT_PROPERTY, MQTT_PARTITIONS_MAX, MQTT_ROUTING_PROPERTY, MQTT_TOPIC,
+    MQTT_ACTIVE_PROPERTY, MQTT_COPY_PREFIX, MQTT_COPY_RULES_MAX, MQTT_COUNT_PROPERTY, MQTT_HOLD_PROPERTIES,
+    MQTT_PARTITIONS_MAX, MQTT_ROUTING_PROPERTY, MQTT_TOPIC, mqtt_copy_target,
 };
 use geminga_broker_catalog::{Policies, TopicRecord};
 use geminga_common::metadata::cluster_level::Level;
-use geminga_common::names::{Domain, NamespaceName, TopicName, percent_decode};
-use std::collections::BTreeMap;
+use geminga_common::names::{Domain, NamespaceName, TopicName, is_topic_filter, percent_decode};
+use std::collections::{BTreeMap, BTreeSet};
 
 const KEY: Query = Query::new("key", QueryKind::Text, "The property to remove.");
 
@@ -63,19 +64,56 @@ async fn get_one(_: &Rest, req: &Request, namespace: &KnownNamespace) -> RestRes
 
 async fn set_many(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let added = req.properties()?;
-    if let Some(value) = added.get(MQTT_ACTIVE_PROPERTY) {
-        check_active_partitions(rest, name, value).await?;
-    }
+    check_mqtt_properties(rest, name, &added).await?;
     change_namespace(rest, name, |map| map.extend(added.clone())).await
 }
 
 async fn set_one(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let key = decoded(req, "key")?;
     let value = decoded(req, "value")?;
-    if key == MQTT_ACTIVE_PROPERTY {
-        check_active_partitions(rest, name, &value).await?;
-    }
+    check_mqtt_properties(rest, name, &Properties::from([(key.clone(), value.clone())])).await?;
     change_namespace(rest, name, |map| drop(map.insert(key.clone(), value.clone()))).await
+}
+
+/// Refuses the values that MQTT would ignore.
+async fn check_mqtt_properties(rest: &Rest, name: &NamespaceName, added: &Properties) -> RestResult<()> {
+    for (key, value) in added {
+        if key == MQTT_ACTIVE_PROPERTY {
+            check_active_partitions(rest, name, value).await?;
+        } else if MQTT_HOLD_PROPERTIES.contains(&key.as_str()) && value.parse::<i64>().is_err() {
+            return Err(RestError::precondition(format!("{key} must be a whole number, or -1 for no limit")));
+        } else if let Some(local) = key.strip_prefix(MQTT_COPY_PREFIX) {
+            check_copy_rule(rest, name, local, value, added).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn check_copy_rule(
+    rest: &Rest,
+    name: &NamespaceName,
+    local: &str,
+    filter: &str,
+    added: &Properties,
+) -> RestResult<()> {
+    let policies = rest.namespaces.live_policies(name)?;
+    let keys = policies.properties.keys().chain(added.keys()).filter(|key| key.starts_with(MQTT_COPY_PREFIX));
+    let count = keys.collect::<BTreeSet<_>>().len();
+    let problem = match mqtt_copy_target(name, local) {
+        None => "that is no valid name for its topic".to_owned(),
+        Some(_) if filter.is_empty() || !is_topic_filter(filter) => format!("{filter:?} is no valid filter"),
+        Some(_) if count > MQTT_COPY_RULES_MAX => {
+            format!("a namespace has at most {MQTT_COPY_RULES_MAX} rules")
+        }
+        Some(topic)
+            if rest.namespaces.partitioned(&topic).is_none()
+                && rest.namespaces.topic_stored(&topic).await? =>
+        {
+            "that topic exists without partitions".to_owned()
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(RestError::precondition(format!("cannot copy MQTT messages to {local:?}: {problem}")))
 }
 
 async fn check_active_partitions(rest: &Rest, name: &NamespaceName, value: &str) -> RestResult<()> {
@@ -155,6 +193,13 @@ async fn change_topic(
 ) -> RestResult {
     check_topic_properties(&added)?;
     removed.map_or(Ok(()), refuse_routing)?;
+    if topic.local() == MQTT_TOPIC
+        && (added.contains_key(MQTT_COUNT_PROPERTY) || removed == Some(MQTT_COUNT_PROPERTY))
+    {
+        return Err(RestError::precondition(format!(
+            "only the broker sets {MQTT_COUNT_PROPERTY}. A change would end all MQTT sessions"
+        )));
+    }
     let change = |map: &mut Properties| {
         map.extend(added.clone());
         map.remove(removed.unwrap_or_default());

@@ -3,6 +3,7 @@
 
 use super::inventory::{NAME, required};
 use super::namespace_path;
+use super::redrive::run_to_end;
 use crate::api::ApiError;
 use crate::extract::{Extract, KnownNamespace};
 use crate::query::{Query, QueryKind};
@@ -135,9 +136,9 @@ async fn redrive(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<QueueRed
     let QueueRedriveRequest { to, limit, dry_run } = req.body_as()?.unwrap_or_default();
     let Host(mut host) = Host::extract(rest, req).await?;
     let limit = limit.unwrap_or(u64::MAX).min(REDRIVE_MAX);
-    Backlog(&mut host)
-        .redrive(required(req, NAME)?, to.as_deref(), limit, dry_run)
-        .await
-        .map(Json)
-        .map_err(failure)
+    let queue = required(req, NAME)?.to_owned();
+    let job = async move {
+        Backlog(&mut host).redrive(&queue, to.as_deref(), limit, dry_run).await.map_err(failure)
+    };
+    run_to_end(rest, Box::pin(job)).await.map(Json)
 }

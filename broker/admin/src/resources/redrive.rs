@@ -17,6 +17,7 @@ use crate::request::Request;
 use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{POST, Route};
 use crate::state::Rest;
+use futures::future::BoxFuture;
 use geminga_api::{RedriveRequest, RedriveResult};
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_common::error::Code;
@@ -170,7 +171,7 @@ async fn redrive(
         }),
     };
     let mut result = match rest.backend.topic(&partition).await {
-        Ok(_) => run_to_end(rest, job).await?,
+        Ok(_) => run_to_end(rest, Box::pin(job.run())).await?,
         Err(ApiError::NotOwner(owner)) if partition != *topic => {
             let request =
                 RedriveRequest { from: Some(with_rooms(format!("{from},{end}"), &rooms)), ..request };
@@ -189,12 +190,18 @@ async fn redrive(
     Ok(Json(result))
 }
 
-/// Runs a redrive in its own task. If it were cancelled with the client's connection, the messages that it has
-/// sent would not be acknowledged.
-async fn run_to_end(rest: &Rest, job: Redrive) -> RestResult<RedriveResult> {
-    let (done, result) = oneshot::channel();
-    let name = format!("redrive of {}", job.topic);
-    rest.forwarder.core.tasks().spawn(name, OnFailure::Log, async move { drop(done.send(job.run().await)) });
+/// Runs a redrive in its own task, for which a shutdown waits. If it were cancelled, also with the client's connection, the
+/// messages that it has sent would not be acknowledged.
+pub(super) async fn run_to_end<T: Send + 'static>(
+    rest: &Rest,
+    job: BoxFuture<'static, RestResult<T>>,
+) -> RestResult<T> {
     let stopped = || ApiError::Unavailable(format!("{}: the broker is stopping", Code::SHUTTING_DOWN));
+    let delay = rest.backend.1.delay_shutdown().await.ok_or_else(stopped)?;
+    let (done, result) = oneshot::channel();
+    rest.forwarder.core.tasks().spawn("redrive", OnFailure::Log, async move {
+        drop(done.send(job.await));
+        drop(delay);
+    });
     result.await.map_err(|_| stopped())?
 }

@@ -15,6 +15,7 @@ use geminga_common::names::NamespaceName;
 const REPLY_TOPIC: &str = "x-reply-to-topic";
 /// Holds correlation data that the property has no room for.
 const CORRELATION: &str = "x-correlation-id";
+const WHOLE_KEY: &str = "x-key";
 const PERSISTENT: u8 = 2;
 const SHORT_MAX: usize = u8::MAX as usize;
 
@@ -50,7 +51,7 @@ pub(crate) async fn to_mqtt(
     })
 }
 
-/// Returns the routing key, and the message, which has only the first 255 bytes of it.
+/// Returns the routing key, and the message, which has a key of over 255 bytes in a header.
 pub(crate) fn from_mqtt(bridged: &Bridged, arrival_ms: u64) -> (String, Bytes) {
     let mut properties = Properties::default();
     let mut headers = Vec::new();
@@ -67,6 +68,9 @@ pub(crate) fn from_mqtt(bridged: &Bridged, arrival_ms: u64) -> (String, Bytes) {
         .for_each(|it| Value::string(&it.replace('/', ".")).put_named(&mut headers, REPLY_TOPIC));
     if let Some(bytes) = bridged.correlation.as_deref().filter(|it| !short(it)) {
         Value { tag: b'x', bytes }.put_named(&mut headers, CORRELATION);
+    }
+    if key.len() > SHORT_MAX {
+        Value::string(&key).put_named(&mut headers, WHOLE_KEY);
     }
     let mode = [1 + u8::from(bridged.is_persistent)];
     let ttl = bridged.ttl_ms.map(|it| it.to_string());

@@ -41,6 +41,7 @@ async fn describe_queue(vhost: &Vhost, entry: &QueueEntry) -> AmqpQueue {
         unacked: stats.map(|stats| stats.unacked),
         consumers: stats.map(|stats| stats.consumers),
         delayed: stats.map(|stats| stats.delayed).filter(|count| *count > 0),
+        dead_letters: stats.map(|stats| stats.dead_letters).filter(|count| *count > 0),
     }
 }
 

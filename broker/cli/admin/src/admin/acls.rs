@@ -43,7 +43,7 @@ pub enum Verb {
     /// Remove ACLs, named as they were added.
     #[command(alias = "rm")]
     Remove(Selection),
-    /// Add the rules of a Mosquitto ACL file, and drop denied publishes as Mosquitto does.
+    /// Add the rules of a Mosquitto ACL file.
     ImportMosquitto(Import),
 }
 
@@ -58,11 +58,14 @@ pub struct Import {
     /// tenants. May be repeated.
     #[arg(long, value_name = "ROLE")]
     pattern_role: Vec<String>,
+    /// Acknowledge and drop the denied publishes of version 3 clients, as Mosquitto does, instead of disconnecting them.
+    #[arg(long)]
+    drop_denied_publishes: bool,
 }
 
 impl Import {
     async fn run(&self, Session { client, out }: &Session) -> Result<()> {
-        let Self { namespace, file, pattern_role } = self;
+        let Self { namespace, file, pattern_role, .. } = self;
         let tenant = namespace.tenant();
         let lines = super::mosquitto::read_lines(file)?;
         let all_users = format!("user:{tenant}/*");
@@ -92,7 +95,11 @@ impl Import {
         }
         client.write(Method::POST, &Resource::namespace(namespace).at("acls"), &rules.acls).await?;
         let count = plural(rules.acls.len() as u64, "ACL");
-        let denials = drop_denied_publishes(client, namespace).await?;
+        let denials = if self.drop_denied_publishes {
+            drop_denied_publishes(client, namespace).await?
+        } else {
+            "By default, a denied publish disconnects a version 3 client. Pass --drop-denied-publishes to drop it instead.".to_owned()
+        };
         out.done(format_args!(
             "Added {count} to namespace {namespace}.{}{left_out} {denials}",
             rules.skipped.concat()

@@ -99,10 +99,11 @@ pub(crate) const QUEUES: Collection<AmqpQueue> = Collection {
         ("Ready", |it| text(it.ready)),
         ("Unacknowledged", |it| text(it.unacked)),
         ("Delayed", |it| text(it.delayed)),
+        ("Waiting dead letters", |it| text(it.dead_letters)),
         ("Consumers", |it| text(it.consumers)),
     ],
     bindings: |_| &[],
-    messages: |it| Some(it.ready? + it.unacked? + it.delayed.unwrap_or(0)),
+    messages: |it| Some(it.ready? + it.unacked? + it.delayed.unwrap_or(0) + it.dead_letters.unwrap_or(0)),
 };
 
 pub(crate) const EXCHANGES: Collection<AmqpExchange> = Collection {
@@ -119,7 +120,7 @@ pub(crate) const EXCHANGES: Collection<AmqpExchange> = Collection {
         ("Durable", |it| text(it.durable)),
     ],
     bindings: |it| &it.bindings,
-    messages: |_| Some(0),
+    messages: |it| (it.kind != "x-delayed-message").then_some(0),
 };
 
 const BINDINGS: &[Column<AmqpBinding>] = &[
@@ -169,8 +170,10 @@ impl Verb {
             }
             Self::Delete { named, consent } => {
                 let item = of.find(client, &named).await?;
-                let loss = (of.messages)(&item)
-                    .map_or_else(|| Loss::Unknown("its broker did not answer".to_owned()), Loss::Exactly);
+                let loss = (of.messages)(&item).map_or_else(
+                    || Loss::Unknown("its broker has not counted them".to_owned()),
+                    Loss::Exactly,
+                );
                 let resource = of.resource(&named.namespace).with("name", &named.name);
                 let action = format!("delete {} {:?} of {}", of.noun, named.name, named.namespace);
                 consent.run(session, &action, loss, client.call(Method::DELETE, &resource)).await

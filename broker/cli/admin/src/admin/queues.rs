@@ -299,10 +299,12 @@ impl QueueVerb {
             ),
             Self::Purge { named, consent } => {
                 let queue = QUEUES.find(client, &named).await?;
+                // Whether a purge drops the waiting dead letters depends on the queue's strategy.
+                let known = if queue.dead_letters.is_some() { Loss::AtLeast } else { Loss::Exactly };
                 let loss = queue
                     .ready
                     .map(|ready| ready + queue.delayed.unwrap_or(0))
-                    .map_or_else(|| Loss::Unknown("its broker did not answer".to_owned()), Loss::Exactly);
+                    .map_or_else(|| Loss::Unknown("its broker did not answer".to_owned()), known);
                 let action = format!("purge AMQP queue {:?} of {}", named.name, named.namespace);
                 consent
                     .run(session, &action, loss, client.call(Method::POST, &of_queue(&named, "purge")))

@@ -69,6 +69,11 @@ impl Settings {
         self.high_priority.is_some()
     }
 
+    /// Whether a message that the length limit refuses becomes a dead letter.
+    pub(crate) fn dead_letters_refused(&self) -> bool {
+        self.overflow == Overflow::RejectAndDeadLetter && self.dead_letters
+    }
+
     /// Whether it has a length limit, in messages or in bytes.
     pub(crate) fn is_limited(&self) -> bool {
         !self.is_stream && self.max_length.or(self.max_bytes).is_some()
@@ -162,6 +167,9 @@ pub struct Stats {
     /// Set only on request.
     #[serde(default)]
     pub room: Option<Room>,
+    /// Dead letters that their targets have not yet stored.
+    #[serde(default)]
+    pub dead_letters: u64,
 }
 
 /// What a queue can take before it drops or refuses a message. `None` is no limit.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 /// Ten years.
 const DURATION_MAX_MS: u64 = 315_360_000_000;
+/// The default of a quorum queue with a dead-letter exchange. Without one, a limit would drop messages.
 const QUORUM_DELIVERY_LIMIT: i64 = 20;
 /// A quorum queue has two priorities, and the higher one starts here.
 const QUORUM_HIGH_PRIORITY: u8 = 5;
@@ -142,7 +143,7 @@ impl<'a> QueueArguments<'a> {
             },
             max_priority: number("x-max-priority", 0..=255)?.unwrap_or(0) as u8,
             delivery_limit: delivery_limit
-                .or(is_quorum.then_some(QUORUM_DELIVERY_LIMIT))
+                .or((is_quorum && dead_letter_exchange.is_some()).then_some(QUORUM_DELIVERY_LIMIT))
                 .and_then(|it| it.try_into().ok()),
             single_active: get(table, "x-single-active-consumer", "a boolean", Value::boolean)? == Some(true),
             dead_letters: dead_letter_exchange.is_some(),

@@ -8,12 +8,17 @@ use crate::queue::{PendingConfirm, QueueError};
 use geminga_broker_gateway::{Delivery, GatewayError, Session};
 use geminga_broker_rpc::Router as _;
 use geminga_broker_rules::quota::Arrival;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// How often the owner of the topology is checked.
 const INTERVAL: Duration = Duration::from_secs(2);
+
+/// For each message that must be routed again, by its index: the takers of its earlier copies.
+type Taken = Mutex<HashMap<u64, Vec<Option<u64>>>>;
 
 async fn is_responsible(vhost: &Vhost) -> bool {
     let session = Session::internal(&vhost.core, &vhost.namespace);
@@ -40,6 +45,7 @@ pub(super) async fn run(vhost: &Vhost) -> Infallible {
 
 /// Returns when this broker is no longer responsible.
 async fn route_all(vhost: &Vhost) -> Result<(), GatewayError> {
+    let taken = Taken::default();
     let mut mover = vhost.delays.mover().await?;
     let mut checks = tokio::time::interval(INTERVAL);
     loop {
@@ -49,41 +55,68 @@ async fn route_all(vhost: &Vhost) -> Result<(), GatewayError> {
         };
         for delivery in due {
             let receipt = delivery.receipt;
+            let index = delivery.index;
             let ended = || GatewayError::Unavailable("the virtual host has ended".to_owned());
-            let copies = send(vhost, delivery).await.ok_or_else(ended)?;
-            mover.track(receipt, are_stored(vhost, copies));
+            let copies = send(vhost, &taken, delivery).await.ok_or_else(ended)?;
+            mover.track(receipt, are_stored(vhost, &taken, index, copies));
         }
     }
     mover.finish().await;
     Ok(())
 }
 
-async fn are_stored(vhost: &Vhost, copies: Vec<PendingConfirm>) -> bool {
-    let mut refusal = None;
-    for copy in copies {
-        // Dropping at a length limit is the behaviour that the queue was declared with.
-        refusal =
-            refusal.or(copy.await.err().filter(|it| !matches!(it, QueueError::Full | QueueError::Deleted)));
-    }
-    refusal.inspect(|error| vhost.warn(error, "a delayed message was refused; retrying")).is_none()
+/// A copy on its way. `taker` is the id of its queue, or `None` for the bridge.
+struct PendingCopy {
+    taker: Option<u64>,
+    /// The queue dead-letters what it has no room for.
+    passes_on: bool,
+    stored: PendingConfirm,
 }
 
-async fn send(vhost: &Vhost, Delivery { message: stored, .. }: Delivery) -> Option<Vec<PendingConfirm>> {
+/// The publisher has its confirm, so a message that a queue refuses must wait. The queues that have it get no second copy.
+async fn are_stored(vhost: &Vhost, taken: &Taken, index: u64, copies: Vec<PendingCopy>) -> bool {
+    let mut refusal = None;
+    let mut takers = Vec::new();
+    for PendingCopy { taker, passes_on, stored } in copies {
+        match stored.await {
+            Ok(()) | Err(QueueError::Deleted) => takers.push(taker),
+            Err(QueueError::Full) if passes_on => takers.push(taker),
+            Err(error) => refusal = Some(error),
+        }
+    }
+    let Some(error) = refusal else {
+        taken.lock().remove(&index);
+        return true;
+    };
+    taken.lock().entry(index).or_default().append(&mut takers);
+    vhost.warn(&error, "a delayed message was refused; retrying");
+    false
+}
+
+async fn send(
+    vhost: &Vhost,
+    taken: &Taken,
+    Delivery { message: stored, index, .. }: Delivery,
+) -> Option<Vec<PendingCopy>> {
     let Some((payload, exchange)) = when_due(&stored.payload, vhost.core.clock().wall_ms()).zip(stored.key)
     else {
         vhost.warn(&"it is not an AMQP message with a delay", "dropping a delayed message");
         return Some(Vec::new());
     };
     let targets = vhost.route_stored(&exchange, &Message::decode(&payload)?).await.ok()?;
+    let takers = taken.lock().get(&index).cloned().unwrap_or_default();
     let mut copies = Vec::new();
     if targets.is_empty() {
         vhost.metrics.unroutable.inc();
     }
-    for queue in targets.queues {
-        copies.push(vhost.handle(&queue).publish_as(Arrival::Moved, payload.clone()).await);
+    for queue in targets.queues.iter().filter(|queue| !takers.contains(&Some(queue.declared.id))) {
+        let stored = vhost.handle(queue).publish_as(Arrival::Moved, payload.clone()).await;
+        let passes_on = queue.parsed().settings.dead_letters_refused();
+        copies.push(PendingCopy { taker: Some(queue.declared.id), passes_on, stored });
     }
-    for bridge in targets.exchanges {
-        copies.push(vhost.pass(Arrival::Moved, bridge, payload.clone()).await);
+    for bridge in targets.exchanges.into_iter().filter(|_| !takers.contains(&None)) {
+        let stored = vhost.pass(Arrival::Moved, bridge, payload.clone()).await;
+        copies.push(PendingCopy { taker: None, passes_on: false, stored });
     }
     Some(copies)
 }

@@ -187,7 +187,7 @@ impl Vhost {
     }
 
     /// Removes the letters that are durable in their target queues. Unless the source keeps its dead letters, it also
-    /// drops those that have no route or that a length limit rejects.
+    /// drops those that their exchange routes nowhere.
     pub(super) async fn dead_letter(
         &self,
         queue: &str,
@@ -201,6 +201,9 @@ impl Vhost {
             return Ok(());
         };
         let must_arrive = arguments.settings.keeps_dead_letters;
+        // With the default exchange, the routing key names the target queue.
+        let awaits_target = (exchange.is_empty() && arguments.dead_letter_routing_key.is_some())
+            || self.topology.read(|topology| Ok(!topology.exchanges.contains_key(exchange))).await?;
         let mut sent = Vec::new();
         let is_stored = source.as_ref().is_some_and(|it| it.declared.is_stored());
         for DeadLetter { payload, reason, taken_by, .. } in letters.iter() {
@@ -223,7 +226,7 @@ impl Vhost {
             };
             let targets = self.route_stored(exchange, &message).await?;
             let mut copies = Vec::new();
-            let is_unroutable = must_arrive && targets.is_empty() && taken_by.is_empty();
+            let is_unroutable = (must_arrive || awaits_target) && targets.is_empty() && taken_by.is_empty();
             let headers = message.parsed_properties().headers();
             let is_new = |it: &Arc<QueueEntry>| {
                 !taken_by.contains(&it.declared.id)
@@ -234,12 +237,13 @@ impl Vhost {
                     self.handle(&target).publish_as(arrival, payload.clone()).await,
                     target.declared.id,
                     target.declared.name.clone(),
+                    target.parsed().settings.dead_letters_refused(),
                 ));
             }
             for name in targets.exchanges {
                 let id = murmur3_31(name.as_bytes()).into();
                 if !taken_by.contains(&id) {
-                    copies.push((self.pass(arrival, name.clone(), payload.clone()).await, id, name));
+                    copies.push((self.pass(arrival, name.clone(), payload.clone()).await, id, name, false));
                 }
             }
             sent.push((
@@ -249,10 +253,11 @@ impl Vhost {
         }
         let mut new_failure = None;
         for (mut letter, (copies, mut failure)) in std::mem::take(letters).into_iter().zip(sent) {
-            for (receipt, id, name) in copies {
+            for (receipt, id, name, passes_on) in copies {
                 match receipt.await {
                     Ok(()) => letter.taken_by.push(id),
-                    Err(QueueError::Full | QueueError::Deleted) if !must_arrive => {}
+                    Err(QueueError::Full) if passes_on && !must_arrive => letter.taken_by.push(id),
+                    Err(QueueError::Deleted) if !must_arrive => {}
                     Err(error) => failure = Some(format!("queue {name:?}: {error}")),
                 }
             }

@@ -5,6 +5,7 @@ use super::moving;
 use crate::log::{Log, LogError};
 use crate::state::offline::{self, Dropped, HoldLimits};
 use futures::future::try_join_all;
+use geminga_broker_catalog::reserved::MQTT_HOLD_PROPERTIES;
 use geminga_common::metadata::cluster_level::Level;
 use std::convert::Infallible;
 use std::num::ParseIntError;
@@ -16,9 +17,9 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(15);
 /// The most reads of overflow ranges per interval.
 const LIST_READS_MAX: usize = 256;
 /// The namespace property that says how long an offline queue may hold the log.
-const HOLD_PROPERTY: &str = "mqtt.offline-hold-seconds";
+const HOLD_PROPERTY: &str = MQTT_HOLD_PROPERTIES[0];
 /// The one that says how many bytes its messages may take. It holds no more of the log either.
-const BYTES_PROPERTY: &str = "mqtt.offline-hold-bytes";
+const BYTES_PROPERTY: &str = MQTT_HOLD_PROPERTIES[1];
 /// The default in namespaces from cluster level 8 on. It spares a busy subscriber that only restarts.
 const DEFAULT_BYTES: u64 = 10 << 30;
 const DEFAULT_GRACE_MS: u64 = 10 * 60 * 1000;

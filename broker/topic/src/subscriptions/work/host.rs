@@ -217,6 +217,9 @@ impl Work {
         let queue = &mut self.queue;
         let QueueTurn { sub, topic, .. } = turn;
         let has_demand = queue.consumers.has_demand();
+        if !topic.policies.dispatch.delayed_delivery {
+            queue.release_delayed();
+        }
         let delayed = queue.stats().deferred;
         let has_delays = delayed > 0 || has_delayed_entries(topic);
         let needs_counts = unscanned <= EAGER_SCAN_MAX || !self.inquiries.is_empty();

@@ -55,6 +55,7 @@ pub(super) fn counts(stats: &work::Stats) -> Stats {
         unacked: stats.held,
         consumers: stats.consumers,
         delayed: stats.deferred,
+        dead_letters: stats.dying,
         ..Stats::default()
     }
 }

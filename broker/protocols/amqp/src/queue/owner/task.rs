@@ -396,7 +396,7 @@ impl<'a> Task<'a> {
         }
         if overflow != Overflow::DropHead && !self.admit(&message.payload).await? {
             message.confirm(Err(QueueError::Full));
-            if overflow == Overflow::RejectAndDeadLetter && self.settings.dead_letters {
+            if !is_offer && self.settings.dead_letters_refused() {
                 self.dead_letters.refuse(message.payload);
             }
         } else if let Store::Transient(it) = &mut self.store
