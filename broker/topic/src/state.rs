@@ -189,6 +189,11 @@ impl TopicState {
         Positions { start, log: &*self.log, compacted: view.map_or(&[], |view| view.spans()), has_gap }
     }
 
+    /// The position after the entries that Kafka's DeleteRecords has deleted.
+    pub(crate) fn deleted_end(&self) -> Position {
+        self.batches.as_ref().map_or(START, |index| index.truncated.1)
+    }
+
     /// The position at which readers stop: the first entry of an open transaction, or the end of the log.
     pub(crate) fn stable_end(&self) -> Position {
         let first_open = self.transactions.as_ref().and_then(|buffer| buffer.first_open());
@@ -244,7 +249,7 @@ impl TopicState {
 
     /// Answers `AdminRequest::NthEntry`.
     pub(crate) fn nth_entry(&mut self, from_start: bool, nth: u64) -> (Option<Position>, u64) {
-        let first = self.positions(false).first();
+        let first = self.positions(false).clamp(self.deleted_end());
         let Some(ledgers) = self.log.ledgers() else { return (None, 0) };
         let total = ledgers.entries_between(first, ledgers.end_position());
         let nth = nth.clamp(1, total.max(1));

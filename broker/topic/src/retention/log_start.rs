@@ -3,10 +3,13 @@
 //! The start moves on demand: before a request that could see expired entries, and before a retention is replaced.
 //! Quiet topics and readers at the tail therefore cause no search. It never passes an entry that a subscription
 //! needs. It is stored before it takes effect, so a longer retention brings back no entry that a client has missed.
+//!
+//! The same requests wait while the batch is read that Kafka's DeleteRecords has cut.
 
 use super::expired::{self, Found};
 use crate::expiry_rule::Rule;
 use crate::state::TopicState;
+use crate::state::batch_index::CutBatch;
 use crate::state::continuation::Resume;
 use crate::state::log_start::LogStart;
 use crate::subscriptions::Subscriptions;
@@ -34,6 +37,7 @@ pub(super) struct StartMover {
     /// The end of the log when the size was last within the retention.
     sized_at: Option<Position>,
     not_before_ms: u64,
+    cut_retry_ms: u64,
     /// Requests to truncate the topic, which wait until its cursors are stored.
     pub(super) truncations: Vec<(LogStart, Reply<()>)>,
 }
@@ -50,6 +54,30 @@ fn first_needed(topic: &TopicState, subs: &Subscriptions) -> Position {
     holds.into_iter().flatten().fold(topic.stable_end(), Position::min)
 }
 
+/// Reads the entry that holds the first index, from the log or else from the compacted view.
+async fn cut_batch(topic: Resume<()>, (index, at): (u64, Position)) -> Result<Option<CutBatch>, TopicError> {
+    let in_log = topic.ask(move |topic, reply| {
+        let view = topic.view_reader();
+        if !topic.log.holds(at) {
+            return reply.send(Ok((Vec::new(), view)));
+        }
+        let outcome = topic.log.read_at(&[at], 0);
+        topic.after_read(outcome, move |read| {
+            reply.send(read.map(|entries| (entries, None)).map_err(|error| TopicError::read(&error)));
+        });
+    });
+    let (mut entries, view) = in_log.await?;
+    if let Some(view) = view {
+        let block = view.read(at).await.map_err(|error| TopicError::storage(&error))?;
+        entries.extend(block.into_iter().take(1).map(|entry| entry.read));
+    }
+    Ok(entries.first().filter(|read| read.indexes().contains(&index)).map(|read| CutBatch {
+        position: read.position,
+        deleted: (index - read.indexes().start) as u32,
+        messages: read.entry.header.messages,
+    }))
+}
+
 impl StartMover {
     /// `old` is the rule that has just been replaced.
     pub(super) fn rule_changed(&mut self, old: Option<Rule>) {
@@ -61,7 +89,36 @@ impl StartMover {
 
     /// Whether a request that could see expired entries must wait.
     pub(super) fn is_outdated(&self, topic: &TopicState, subs: &Subscriptions) -> bool {
-        !topic.closing && (self.is_working || self.replaced.is_some() || self.due(topic, subs).is_some())
+        let has_work = self.is_working || self.replaced.is_some() || self.unread_cut(topic).is_some();
+        !topic.closing && (has_work || self.due(topic, subs).is_some())
+    }
+
+    /// The first index and its entry, unless that has been read.
+    fn unread_cut(&self, topic: &TopicState) -> Option<(u64, Position)> {
+        let index = topic.batches.as_ref().filter(|index| index.cut_at != index.truncated.0)?;
+        (topic.wall_ms() >= self.cut_retry_ms).then_some(index.truncated)
+    }
+
+    fn read_cut(&mut self, cut: (u64, Position), topic: &TopicState, resume: &Resume<super::Retention>) {
+        self.is_working = true;
+        let done = resume.reply(move |retention, topic, read| {
+            retention.start.is_working = false;
+            match (read, &mut topic.batches) {
+                (Ok(batch), Some(index)) => {
+                    index.cut_at = cut.0;
+                    index.cut = batch;
+                }
+                (Ok(_), None) => {}
+                (Err(error), _) => {
+                    tracing::warn!(topic = %topic.name, %error, "cannot read the batch at the log's start; its deleted records stay readable for now");
+                    retention.start.cut_retry_ms = topic.wall_ms() + RETRY_MS;
+                }
+            }
+        });
+        let read = tokio::time::timeout(SEARCH_TIMEOUT, cut_batch(topic.resume.clone(), cut));
+        topic.spawn(format!("retention of {}", topic.name), async move {
+            done.send(read.await.unwrap_or(Err(TopicError::NotReady)));
+        });
     }
 
     fn due(&self, topic: &TopicState, subs: &Subscriptions) -> Option<Rule> {
@@ -90,6 +147,9 @@ impl StartMover {
         self.truncate(topic, subs, resume);
         if self.is_working || (topic.start_requests.is_empty() && self.replaced.is_none()) {
             return;
+        }
+        if let Some(cut) = self.unread_cut(topic) {
+            return self.read_cut(cut, topic, resume);
         }
         let replaced = self.replaced.take().and_then(|rule| self.exceeded(*rule, topic, subs));
         let Some(rule) = replaced.or_else(|| self.due(topic, subs)) else {

@@ -37,6 +37,23 @@ pub(crate) enum Phase {
     Ready,
 }
 
+/// The entry that holds the first index. Its first messages may be deleted.
+#[derive(Clone, Copy)]
+pub(crate) struct CutBatch {
+    pub(crate) position: Position,
+    pub(crate) deleted: u32,
+    pub(crate) messages: u32,
+}
+
+impl CutBatch {
+    /// A bit for each message that is not deleted.
+    pub(crate) fn kept(self) -> Vec<u64> {
+        let mut bits = vec![0; self.messages.div_ceil(64) as usize];
+        (self.deleted..self.messages).for_each(|nth| bits[nth as usize / 64] |= 1 << (nth % 64));
+        bits
+    }
+}
+
 /// The idempotent producers, record times and first index of a topic.
 pub struct BatchIndex {
     pub(crate) producers: Producers,
@@ -47,6 +64,9 @@ pub struct BatchIndex {
     pub(crate) truncated: (u64, Position),
     /// The value of `truncated` for the next snapshot.
     pub(crate) truncating: (u64, Position),
+    /// The first index for which `cut` was read.
+    pub(crate) cut_at: u64,
+    pub(crate) cut: Option<CutBatch>,
     /// The position of the durable snapshot.
     pub(crate) hold: Position,
     /// A protocol recovers its own state from the entries from here on. The stored value may be lower.
@@ -70,6 +90,8 @@ impl BatchIndex {
             since: applied,
             truncated,
             truncating: truncated,
+            cut_at: 0,
+            cut: None,
             hold: applied,
             pinned: None,
             applied,
@@ -108,6 +130,11 @@ impl BatchIndex {
             }
         }
         Ok(Some(this))
+    }
+
+    /// The batch of which some messages are deleted, if there is one and it has been read.
+    pub(crate) fn cut_batch(&self) -> Option<CutBatch> {
+        self.cut.filter(|cut| cut.deleted > 0 && self.cut_at == self.truncated.0)
     }
 
     /// The first entry that a recovery needs.

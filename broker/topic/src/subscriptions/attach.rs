@@ -1,15 +1,15 @@
 //! Creating and deleting subscriptions, and adding and removing consumers. A change to a durable subscription is
 //! answered only after it is in the cursor log.
 
-use super::filtering;
 use super::subscription::{ConsumerIdentity, Subscription};
 use super::table::{Creating, Subscriptions};
 use super::unclaimed::{self, UNCLAIMED_SUBSCRIPTION};
+use super::{deleted_records, filtering};
 use crate::request::{Attach, ConsumerSpec, InitialPosition, SeekTarget};
 use crate::sink::ConsumerClosed;
 use crate::state::TopicState;
 use crate::subscriptions::replicated_flag;
-use crate::subscriptions::reserved_names::check_name;
+use crate::subscriptions::reserved_names::{check_name, is_reserved};
 use geminga_broker_catalog::reserved::is_copying;
 use geminga_broker_dispatch::{ConsumerKey, SubscriptionType};
 use geminga_broker_rules::{Reply, TopicError};
@@ -44,7 +44,7 @@ pub(crate) fn subscribe(
         let text = "the compacted view can only be read by Exclusive and Failover subscriptions";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
     }
-    if super::reserved_names::is_reserved(&spec.subscription) {
+    if is_reserved(&spec.subscription) {
         return reply
             .send(Err(TopicError::NotAllowed(format!("subscription {} is reserved", spec.subscription))));
     }
@@ -131,6 +131,11 @@ fn subscribe_at(
         && !ack_set.is_empty()
     {
         sub.acks.reset(start, Some((ack_set, 0)), &topic.positions(spec.reads_compacted));
+    }
+    // A work queue has no sink. It comes here again after a move, and keeps its backlog.
+    if spec.sink.is_some() {
+        deleted_records::skip(&mut sub.acks, topic);
+        sub.dispatcher.reset(sub.acks.floor());
     }
     subs.by_name.insert(sub);
     let joined = join(subs, topic, spec);
@@ -249,6 +254,10 @@ pub(crate) fn create(
         && image.acked.floor >= topic.log.end()
     {
         image.acked = placeholder.acks.acked().clone();
+    }
+    // After a loss of cursors, the subscription may be an existing one.
+    if !is_copying(name.as_str()) && !is_reserved(&name) && subs.by_name.get(LOST_CURSORS).is_none() {
+        image.acked = deleted_records::skipped(image.acked, topic);
     }
     subs.creating.insert(name.clone(), Creating { start: image.acked.floor, replies: vec![reply] });
     topic.trim_due = true;

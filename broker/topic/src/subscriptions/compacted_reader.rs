@@ -9,7 +9,7 @@
 use super::subscription::Subscription;
 use super::subscription::view_block::Block;
 use super::table::Subscriptions;
-use crate::compacted_view::ViewReader;
+use crate::compacted_view::{START, ViewReader};
 use crate::context::TopicContext;
 use crate::conversion::{self, Origin};
 use crate::request::ConsumerRequest;
@@ -179,18 +179,22 @@ impl Subscriptions {
         key: ConsumerKey,
         request: &mut ConsumerRequest,
     ) {
-        let (view, ack) = match (&topic.compacted, request) {
-            (Some(view), ConsumerRequest::Ack(ack)) => (view, ack),
-            (Some(view), ConsumerRequest::AckIn(request)) => (view, &mut request.1),
+        let is_cut = topic.batches.as_ref().is_some_and(|index| index.truncated.0 > 0);
+        let ack = match request {
+            _ if topic.compacted.is_none() && !is_cut => return,
+            ConsumerRequest::Ack(ack) => ack,
+            ConsumerRequest::AckIn(request) => &mut request.1,
             _ => return,
         };
         let Some(sub) = self.of_consumer(key) else { return };
         let spec = sub.consumers.get(&key).map(|it| &it.spec).filter(|it| it.reads_compacted && it.durable);
-        if spec.and_then(|it| it.sink.as_ref()).is_none_or(|sink| sink.acknowledges_partial_batches()) {
+        let sink = spec.and_then(|it| it.sink.as_ref()).filter(|sink| !sink.acknowledges_partial_batches());
+        let view = topic.compacted.as_ref().filter(|_| sink.is_some());
+        if view.is_none() && (!is_cut || sub.renumbered.is_empty()) {
             return;
         }
         let count = ack.ids.len();
-        let undelivered = sub.dispatcher.read_position()..view.summary.horizon;
+        let undelivered = sub.dispatcher.read_position()..view.map_or(START, |view| view.summary.horizon);
         ack.ids.retain_mut(|id| match sub.renumbered.get(&id.position) {
             _ if id.ack_set.is_empty() => {
                 sub.renumbered.remove(&id.position);

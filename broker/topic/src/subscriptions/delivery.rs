@@ -415,6 +415,7 @@ impl Dispatch<'_> {
         if !self.sub.renumbered.is_empty() {
             entries.iter().for_each(|entry| drop(self.sub.renumbered.remove(&entry.position)));
         }
+        let entries = &*super::deleted_records::renumber(self.sub, self.topic, entries);
         let committed = transactional::without_hidden(self.sub, self.topic, entries);
         let last_batch = entries.iter().rfind(|it| it.entry.header.messages > 1).map(|it| it.position);
         self.sub.last_batch_read = self.sub.last_batch_read.max(last_batch);

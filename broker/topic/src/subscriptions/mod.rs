@@ -26,6 +26,7 @@
 //! | `unclaimed` | the placeholder that keeps messages for the first subscription |
 //! | `followers` | subscriptions that keep nothing beyond the retention |
 //! | `ephemeral_hold` | keeping the backlog of work queues that have no cursor |
+//! | `deleted_records` | skipping the records that Kafka clients have deleted |
 //! | `seek` | moving a subscription |
 //! | `work` | the work-queue engine on a subscription |
 //! | `browse` | reading and acknowledging without a consumer |
@@ -42,6 +43,7 @@ mod compacted_reader;
 mod converter;
 mod delay_reader;
 pub(crate) mod delayed_admin;
+mod deleted_records;
 mod delivery;
 mod drops;
 mod ephemeral_hold;

@@ -42,8 +42,8 @@ fn last_message_from(
     let sub = subscription.and_then(|name| subs.by_name.get(name));
     let mark_delete = sub.map(|sub| mark_delete(sub, topic));
     let empty = LastMessage { position: None, batch_index: None, mark_delete };
-    // A reader would wait forever for a message that retention hides from it.
-    let first = sub.map(|sub| sub.log(topic).start.min(sub.acks.floor()));
+    // A reader would wait forever for a message that retention or a deletion hides from it.
+    let first = sub.map(|sub| sub.log(topic).start.max(topic.deleted_end()).min(sub.acks.floor()));
     let is_readable = |position: &_| Some(*position) >= first;
     let view = topic.compacted.as_ref().filter(|_| sub.is_some_and(|sub| sub.reads_compacted));
     if let Some(view) = view.filter(|view| newest < Some(view.summary.horizon)) {

@@ -82,6 +82,7 @@ fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position:
         return seek.reply.send(Err(TopicError::SubscriptionNotFound(seek.name.to_string())));
     };
     sub.acks.reset(position, (!ack_set.is_empty()).then_some((ack_set, 0)), &topic.positions(true));
+    super::deleted_records::skip(&mut sub.acks, topic);
     sub.acks_changed(topic.mono());
     sub.work = None;
     let mut properties = sub.properties.clone();
