@@ -30,6 +30,9 @@ pub struct CopiedAt {
     pub index: u64,
 }
 
+/// The most idempotent producers that a topic remembers. It refuses further ones.
+pub(crate) const PRODUCERS_MAX: usize = 250_000;
+
 /// Why a batch was not stored. Repeating it at once cannot succeed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BatchRefusal {
@@ -48,6 +51,11 @@ pub enum BatchRefusal {
     /// The delivery delay exceeds the topic's limit, which is given in milliseconds.
     #[error("the delivery delay exceeds the topic's limit of {0} ms")]
     DelayTooLong(u64),
+    /// The topic could not remember another idempotent producer.
+    #[error(
+        "the partition has had {PRODUCERS_MAX} idempotent producers within a day. Reuse producers, or turn idempotence off"
+    )]
+    TooManyProducers,
 }
 
 /// Where a batch is stored.

@@ -1,14 +1,18 @@
 """Everything that was acknowledged survives SIGKILL."""
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
+from harness.names import TOPICS
 from harness.presets import standalone
 
 from . import wire
 from .clients import NOW_MS, TIMEOUT_S, Kafka, commit, numbered, result, send, wait_until
+
+PRODUCER_ID_AT = 43
 
 
 def test_records_offsets_and_sequences(binary: str, tmp_path: Path) -> None:
@@ -32,6 +36,28 @@ def test_records_offsets_and_sequences(binary: str, tmp_path: Path) -> None:
         assert kafka.committed("group", topic) == 42
         for offset in (10, 33, 57):
             assert kafka.offset(topic, OffsetSpec.for_timestamp(NOW_MS + offset)) == offset
+
+
+def test_a_producer_is_remembered_after_thousands_of_others(binary: str, tmp_path: Path) -> None:
+    with standalone(binary, tmp_path, "kafka") as server, Kafka(server.address) as kafka:
+        topic, template = kafka.topic(), wire.batch(numbered(1), 0, 0, 0)
+        batches = [wire.patched(template, PRODUCER_ID_AT, (1000 + number).to_bytes(8, "big")) for number in range(5001)]
+
+        def produce(some: list[bytes]) -> dict[bytes, tuple[int, int]]:
+            with wire.Connection(server.address) as connection:
+                return {batch: connection.produce(topic, batch) for batch in some}
+
+        answers = produce(batches[:1])
+        with ThreadPoolExecutor(50) as pool:
+            for answered in pool.map(produce, [batches[first::50] for first in range(1, 51)]):
+                answers |= answered
+        server.stop()
+        server.start()
+        later = wire.batch(numbered(1), 1000, 0, 1)
+        # The second round follows a change of the oldest producer's stored state.
+        for _ in range(2):
+            assert produce([*batches[::250], later]) == {batch: answers[batch] for batch in batches[::250]} | {later: (0, 5001)}
+            server.rest("PUT", f"{TOPICS}/{topic}/unload")
 
 
 def test_committed_aborted_and_open_transactions(binary: str, tmp_path: Path) -> None:

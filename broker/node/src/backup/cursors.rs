@@ -30,6 +30,12 @@ pub(super) fn declared_ttls(
     Ok(ttls)
 }
 
+/// Whether a topic has more idempotent producers than cluster level 8 can store.
+pub(super) fn has_paged_producers(logs: &BTreeMap<Bundle, Cursors>) -> bool {
+    let is_page = |key: &AttachmentKey| matches!(key, AttachmentKey::Producers(_));
+    logs.values().any(|log| log.topics().into_iter().any(|topic| log.attachments(topic).keys().any(is_page)))
+}
+
 /// The cursors of each bundle that has a topic or a shard with rows. The messages of the topics in `lifted` are exempted
 /// from their TTL.
 pub(super) fn of_bundles(

@@ -20,6 +20,7 @@ use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::state::State;
 use geminga_broker_topic::loading::Topics;
 use geminga_common::ids::{LedgerId, OwnerEpoch, Position, TopicId};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_common::metadata::{Compare, Op, Pages, Txn, list_all_keys};
 use geminga_common::names::{Bundle, NamespaceName, TopicName};
 use std::collections::{BTreeMap, HashMap};
@@ -220,6 +221,12 @@ impl<'a> Restore<'a> {
             HashMap::new()
         };
         let logs = cursors::of_bundles(&request.image, lifted, &restored, &bundles, &context.formats)?;
+        if cursors::has_paged_producers(&logs) {
+            context
+                .level
+                .require(Level::SAFE_DEFAULTS, "restoring the idempotent producers of this backup")
+                .await?;
+        }
         let deps = self.topics.storage.guarded_cursor_deps(OwnerEpoch(0), vec![reserved]);
         let all: Vec<_> = logs.keys().cloned().collect();
         let writes: Vec<_> = all

@@ -59,7 +59,7 @@ pub(crate) fn of_refusal(refusal: &BatchRefusal) -> ResponseError {
         BatchRefusal::OutOfOrder(_) => ResponseError::OutOfOrderSequenceNumber,
         // Every end of a transaction that its producer did not ask for raises the epoch.
         BatchRefusal::StaleEpoch | BatchRefusal::NoTransaction => ResponseError::InvalidProducerEpoch,
-        BatchRefusal::DelayTooLong(_) => ResponseError::PolicyViolation,
+        BatchRefusal::DelayTooLong(_) | BatchRefusal::TooManyProducers => ResponseError::PolicyViolation,
         BatchRefusal::TooLarge(_) => ResponseError::MessageTooLarge,
     }
 }

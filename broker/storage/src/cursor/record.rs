@@ -114,6 +114,8 @@ pub enum AttachmentKey {
     SetAside,
     /// The byte 1, while a work queue runs on a non-durable subscription.
     EphemeralHold,
+    /// A page of the idempotent producers that do not fit into [`Self::BatchIndex`]. It needs cluster level 9.
+    Producers(u64),
 }
 
 impl AttachmentKey {
@@ -194,6 +196,7 @@ impl Record {
                     AttachmentKey::Attempts(id, page) => transactions::put_varints(out, &[8, id.0, *page]),
                     AttachmentKey::SetAside => out.push(9),
                     AttachmentKey::EphemeralHold => out.push(10),
+                    AttachmentKey::Producers(page) => transactions::put_varints(out, &[11, *page]),
                     AttachmentKey::RecordTimes(ledger) => transactions::put_varints(out, &[5, ledger.0]),
                     AttachmentKey::Row(slot) => transactions::put_varints(out, &[6, *slot]),
                     AttachmentKey::RedeliveryCounts(id) => {
@@ -238,6 +241,7 @@ impl Record {
                     8 => AttachmentKey::Attempts(CursorId(r.varint()?), r.varint()?),
                     9 => AttachmentKey::SetAside,
                     10 => AttachmentKey::EphemeralHold,
+                    11 => AttachmentKey::Producers(r.varint()?),
                     _ => return Err(DecodeError::Damaged("unknown attachment")),
                 };
                 Record::Attach(topic, key, Bytes::copy_from_slice(r.bytes()?))

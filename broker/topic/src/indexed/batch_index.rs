@@ -13,6 +13,7 @@ use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::cursor::{AttachmentKey, CursorLog};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome};
 use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::metadata::cluster_level::Level;
 use geminga_offload::format::derived::LedgerState;
 use prost::Message as _;
 
@@ -113,7 +114,7 @@ fn replay(topic: &mut TopicState, read: Result<Vec<ReadEntry>, ReadError>) {
                 let is_original = |_: &_| formats.source(header.kind, &read.entry.payload).is_none();
                 let native = || BatchSequence::of_native(formats.origin(&read)?).filter(is_original);
                 if let Some(batch) = formats.sequence(&read).or_else(native) {
-                    index.producers.store(batch, header.messages, header.first_index.0, header.timestamp_ms);
+                    index.producers.replay(batch, header.messages, header.first_index.0, header.timestamp_ms);
                 }
                 index.applied = read.after();
             }
@@ -167,7 +168,9 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
     let end = topic.log.end();
     let now_ms = topic.wall_ms();
     let resume = topic.resume.clone();
+    let has_pages = topic.context.level.allows(Level::SAFE_DEFAULTS);
     let Some(index) = &mut topic.batches else { return };
+    let producers = index.producers.snapshot(now_ms, has_pages);
     index.applied = end;
     index.attempt_ms = now_ms;
     index.working += 1;
@@ -180,11 +183,12 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
             .flat_map(|at| [at.ledger.0, at.entry.0])
             .collect(),
         first_index: truncated.0,
-        producers: index.producers.snapshot(now_ms),
+        producers: producers.unpaged,
         has_forgotten: index.producers.has_forgotten,
     };
     // The snapshot comes last, because a crash may keep only the first changes.
     let mut changes = index.times.take_changes(topic.log.first_position().ledger);
+    changes.extend(producers.pages);
     changes.push((AttachmentKey::BatchIndex, snapshot.encode_to_vec().into()));
     let done = move |result: Result<(), _>| {
         resume.try_run(move |(), topic| {
@@ -215,7 +219,7 @@ mod tests {
         let mut producers = Producers::default();
         producers.store(BatchSequence { producer: 7, epoch: 1, first: 2 }, 3, 4, 5);
         let positions = vec![1, 2, 3, 4, 5, 6];
-        let producers = producers.snapshot(5);
+        let producers = producers.snapshot(5, true).unpaged;
         let snapshot =
             Snapshot { version: VERSION, positions, first_index: 9, producers, has_forgotten: true };
         let golden = [

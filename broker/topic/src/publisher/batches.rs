@@ -55,6 +55,11 @@ pub(crate) fn append_batch(publisher: &mut Publisher, topic: &mut TopicState, ap
     if may_be_first == Some(false) && lacks_predecessor(topic, &batch) {
         return reply.send(Err(TopicError::NotReady));
     }
+    if let Some((index, sequence)) = topic.batches.as_mut().zip(batch.sequence)
+        && !index.producers.admits(sequence.producer, topic.context.clock.wall_ms())
+    {
+        return reply.send(Ok(Err(BatchRefusal::TooManyProducers)));
+    }
     let Some(next_index) = topic.log.ledgers().map(|it| it.next_append_index()) else { return };
     let next_index = next_index + publisher.appends_messages;
     if copied_at.is_some_and(|it| it.after != next_index || it.index < it.after) {

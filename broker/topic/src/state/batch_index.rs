@@ -125,8 +125,12 @@ impl BatchIndex {
         this.truncating = this.truncated;
         this.pinned = (positions.len() == 8).then(|| position(3));
         for (key, stored) in attachments {
-            if let AttachmentKey::RecordTimes(ledger) = key {
-                this.times.restore(*ledger, stored);
+            match *key {
+                AttachmentKey::RecordTimes(ledger) => this.times.restore(ledger, stored),
+                AttachmentKey::Producers(page) => {
+                    this.producers.restore_page(page, stored).ok_or_else(unreadable)?;
+                }
+                _ => {}
             }
         }
         Ok(Some(this))

@@ -290,6 +290,7 @@ fn the_keys_of_work_queues_are_stable() {
         (AttachmentKey::Attempts(CursorId(2), 3), &[1, 10, 6, 7, 8, 2, 3, 1, b'v'][..]),
         (AttachmentKey::SetAside, &[1, 10, 4, 7, 9, 1, b'v']),
         (AttachmentKey::EphemeralHold, &[1, 10, 4, 7, 10, 1, b'v']),
+        (AttachmentKey::Producers(3), &[1, 10, 5, 7, 11, 3, 1, b'v']),
     ] {
         let record = Record::Attach(TopicId(7), key, Bytes::from_static(b"v"));
         let mut packer = Packer::default();
