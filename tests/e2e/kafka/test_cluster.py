@@ -4,11 +4,13 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import TopicPartition
+from confluent_kafka.cimpl import NewTopic
 
 from harness.cluster import BROKERS, Cluster
+from harness.names import TOPICS
 from harness.presets import cluster_up
 
-from .clients import TIMEOUT_S, Kafka, commit, numbered, pulsar_read, pulsar_write, receive, send, unique
+from .clients import TIMEOUT_S, Kafka, commit, numbered, pulsar_read, pulsar_write, receive, result, send, unique, wait_until
 from .kill_scenario import KillScenario
 
 pytestmark = pytest.mark.slow(1)
@@ -24,6 +26,20 @@ def test_each_protocol_reads_the_other_across_brokers(cluster: Cluster) -> None:
             kafka.write(topic, numbered(10, 20 * number), enable_idempotence=True)
             pulsar_write(cluster.service_url(other), topic, numbered(10, 20 * number + 10), batching_enabled=True)
             assert kafka.read(topic) == pulsar_read(cluster.service_url(other), topic) == numbered(20 * number + 20)
+
+
+def test_a_partition_lists_as_many_replicas_as_it_has_copies(cluster: Cluster) -> None:
+    with Kafka(cluster.bootstrap) as kafka:
+        result(kafka.admin.create_topics([NewTopic(topic := unique("topic"), 1, 5)]))
+
+        def counts() -> set[int]:
+            partitions = kafka.admin.list_topics(topic, TIMEOUT_S).topics[topic].partitions.values()
+            return {len(nodes) for it in partitions for nodes in (it.replicas, it.isrs)}
+
+        wait_until(lambda: counts() == {3}, "it lists the default write quorum")
+        quorum = {"bookkeeperEnsemble": 2, "bookkeeperWriteQuorum": 2, "bookkeeperAckQuorum": 2}
+        cluster.rest(BROKERS[0], "POST", f"/admin/v2/{TOPICS}/{topic}/persistence", quorum)
+        wait_until(lambda: counts() == {2}, "it follows the policy")
 
 
 def test_groups_and_transactions_survive_moves_and_splits(cluster: Cluster) -> None:

@@ -392,12 +392,41 @@ def test_security(world: World) -> None:
     assert "GM-2031" in logs and token("replicator") not in logs and token("app") not in logs
 
 
-@pytest.mark.only_geminga
-def test_key_shared_keeps_the_order_of_keys_in_copied_kafka_batches(world: World) -> None:
+def kafka_pair(world: World) -> tuple[Server, Site, Site]:
+    """The first cluster has a Kafka port."""
     (config := world.directory / "east.toml").write_text('[standalone.broker]\nreplication_name = "east"\n')
     server = world.stack.enter_context(Server(world.binary, world.directory / "east", config, ports=["pulsar", "kafka", "http"]))
     east, west = world.site([server.url], server.rest, server.restart), world.standalone("west")
     world.join(east, west)
+    return server, east, west
+
+
+@pytest.mark.only_geminga
+def test_the_replica_of_a_kafka_topic_has_its_retention(world: World) -> None:
+    server, east, west = kafka_pair(world)
+    west.admin("DELETE", f"namespaces/{world.namespace}/retention")
+    topic, plain = world.topic(east), world.topic(east, "plain")
+    east.publish(plain, [b"x"])
+    with Kafka(server.address_of("kafka"), **sasl_plain(world.namespace)) as kafka:
+        kafka.write("t", [KafkaRecord(None, b"x")])
+    for name in topic, plain:
+        east.await_replicated(name, west)
+
+    def minutes(name: str) -> int:
+        return int(west.admin("GET", f"persistent/{name}/retention?applied=true")["retentionTimeInMinutes"])
+
+    expect((minutes(topic), minutes(plain)), (7 * 24 * 60, 0), "the retention")
+    assert west.crash
+    west.crash()
+    west.admin("POST", f"persistent/{topic}/trim")
+    expect(west.contents(topic), [b"x"], "the copies")
+    world.set_policy(west, "retention", {"retentionTimeInMinutes": 60, "retentionSizeInMB": -1})
+    expect(minutes(topic), 60, "the namespace's retention")
+
+
+@pytest.mark.only_geminga
+def test_key_shared_keeps_the_order_of_keys_in_copied_kafka_batches(world: World) -> None:
+    server, east, west = kafka_pair(world)
     topic = world.topic(east)
     world.topic(west)
     received: dict[str, list[int]] = {name: [] for name in "abc"}

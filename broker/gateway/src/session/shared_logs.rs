@@ -5,7 +5,9 @@ use crate::core::Core;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Kind;
+use geminga_bookie_client::ledgers::{Ledgers as _, Target};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
+use geminga_broker_catalog::kafka_configs;
 use geminga_broker_rules::quota::{Arrival, Direction};
 use geminga_broker_rules::{Client, TopicError};
 use geminga_broker_topic::table::Rows;
@@ -34,6 +36,27 @@ impl Session {
     #[must_use]
     pub fn keeps_entries(&self, name: &TopicName) -> bool {
         self.core.topics.context.policies.resolve(name).keeps_entries()
+    }
+
+    /// Gives a topic the retention of a Kafka topic, unless it has it. The caller must check the permission to produce.
+    pub async fn keep_kafka_records(&self, name: &TopicName) -> Result<(), TopicError> {
+        let namespaces = &self.core.topics.context.namespaces;
+        let topic = name.base();
+        if namespaces.topic_record(&topic).is_some_and(|record| !record.kafka_configs.is_empty()) {
+            return Ok(());
+        }
+        let adopted = Box::pin(kafka_configs::adopt(namespaces, &topic)).await;
+        adopted.map_err(|error| TopicError::namespace(name, error))
+    }
+
+    /// The number of copies of a topic's new entries. An object store counts as one.
+    #[must_use]
+    pub fn copies(&self, name: &TopicName) -> u32 {
+        let target = self.core.topics.context.policies.resolve(name).target;
+        match target.unwrap_or_else(|| self.core.topics.storage.ledgers.default_target()) {
+            Target::Bookies(quorum) => quorum.write(),
+            Target::ObjectStore => 1,
+        }
     }
 
     /// Whether a topic's policies let messages wait for their delivery time.

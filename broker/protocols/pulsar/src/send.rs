@@ -46,6 +46,8 @@ struct Group {
     producer: Producer,
     transaction: Option<TransactionId>,
     is_replicator: bool,
+    /// The topic is a replica of a Kafka topic, and needs that retention before it stores the entries.
+    has_kafka_records: bool,
     entries: Vec<NewEntry>,
     /// The answer to a rejected send or a marker that follows `entries`. No further sends are added after it.
     rejection: Option<Rejection>,
@@ -73,6 +75,9 @@ impl SendBuffer {
                 {
                     group.rejection = Some(answer);
                     return Ok(());
+                }
+                if group.is_replicator && !group.has_kafka_records {
+                    group.has_kafka_records = inbound::has_kafka_records(&entry);
                 }
                 group.entries.push(entry);
             }
@@ -111,6 +116,7 @@ impl SendBuffer {
         self.groups.push(Group {
             id,
             is_replicator: is_replicator(&producer.name),
+            has_kafka_records: false,
             producer,
             transaction,
             entries: Vec::with_capacity(1),
@@ -123,7 +129,14 @@ impl SendBuffer {
     /// the back-pressure on producers.
     pub(crate) async fn flush(&mut self, cx: &Context) {
         coalescing::record_read(self.groups.iter().map(|group| group.entries.len()).sum());
-        for group in self.groups.drain(..) {
+        for mut group in self.groups.drain(..) {
+            if group.has_kafka_records
+                && let Err(error) = cx.session.keep_kafka_records(group.producer.topic()).await
+            {
+                let first = group.entries.drain(..).next().map_or(0, |entry| entry.ids.first);
+                let refusal = reject(cx.peer.clone(), group.id, first, Reason::NotAllowed, error.to_string());
+                group.rejection = Some(Rejection { closes_producer: true, ..refusal });
+            }
             let transaction = group.transaction.map(|id| cx.session.in_transaction(id));
             tokio::select! {
                 biased;

@@ -93,9 +93,17 @@ async fn find_name(cx: &Context, name: &str, is_fresh: bool, creations: &mut Opt
     }
 }
 
+/// The number of replicas that a topic's partitions list: its replication factor, but no more than it has copies.
+pub(super) fn replica_count(cx: &Context, topic: &TopicInfo) -> usize {
+    match topic.settings.replication_factor {
+        1 => 1,
+        factor => factor.min(cx.session.copies(&topic.topic) as usize),
+    }
+}
+
 pub(super) fn partition(
     brokers: &Brokers,
-    topic: &TopicInfo,
+    replica_count: usize,
     index: usize,
     leader: Option<Leader>,
 ) -> MetadataResponsePartition {
@@ -103,7 +111,7 @@ pub(super) fn partition(
     match leader.and_then(|leader| Some((brokers.find(&leader.broker)?.id, leader.epoch.0 as i32))) {
         Some((id, epoch)) => {
             let ids = brokers.0.iter().map(|broker| broker.id).cycle().skip_while(|other| *other != id);
-            let replicas: Vec<_> = ids.take(topic.settings.replication_factor).collect();
+            let replicas: Vec<_> = ids.take(replica_count).collect();
             answer
                 .with_leader_id(id)
                 .with_leader_epoch(epoch)
@@ -142,8 +150,9 @@ pub(crate) async fn metadata(cx: &Context, request: MetadataRequest) -> Metadata
         response.topics.push(match (found, wanted) {
             (Ok(info), _) => {
                 let own = leaders.by_ref().take(info.partitions as usize).enumerate();
+                let replicas = replica_count(cx, &info);
                 topic.partitions =
-                    own.map(|(index, leader)| partition(&brokers, &info, index, leader)).collect();
+                    own.map(|(index, leader)| partition(&brokers, replicas, index, leader)).collect();
                 if request.include_topic_authorized_operations {
                     topic.topic_authorized_operations = acl_operations::on_topic(cx, &info.topic);
                 }
@@ -227,8 +236,9 @@ async fn page(
     let leaders =
         cx.shared.catalog.topology.leaders(&cx.namespace, &info.partition_names()[first..end]).await;
     let brokers = Brokers::of(cx);
+    let replicas = replica_count(cx, info);
     let describe = |(index, leader)| {
-        let found = partition(&brokers, info, index, leader);
+        let found = partition(&brokers, replicas, index, leader);
         DescribeTopicPartitionsResponsePartition::default()
             .with_partition_index(found.partition_index)
             .with_leader_id(found.leader_id)

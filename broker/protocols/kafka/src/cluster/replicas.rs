@@ -4,7 +4,7 @@
 //! is the first of its replicas, which Kafka calls the preferred one.
 
 use super::brokers::Brokers;
-use super::metadata::partition;
+use super::metadata::{partition, replica_count};
 use crate::admin::cluster_admin;
 use crate::context::Context;
 use crate::refusal::Refusal;
@@ -28,7 +28,7 @@ async fn replicas(
 ) -> Result<Vec<BrokerId>, Refusal> {
     let info = cx.shared.catalog.get(&cx.namespace, topic).await?;
     let mut leaders = cx.shared.catalog.topology.leaders(&cx.namespace, &[info.partition(index)?]).await;
-    let described = partition(brokers, &info, index as usize, leaders.pop().flatten());
+    let described = partition(brokers, replica_count(cx, &info), index as usize, leaders.pop().flatten());
     Some(described.replica_nodes).filter(|it| !it.is_empty()).ok_or(ResponseError::LeaderNotAvailable.into())
 }
 

@@ -18,6 +18,12 @@ pub(crate) fn needs_replicator(view: &MetadataView<'_>, metadata: &[u8]) -> bool
         || (view.replicated_from.is_some() && source_positions(metadata).next().is_some())
 }
 
+/// Whether a copy has records that a Kafka client has produced.
+pub(crate) fn has_kafka_records(entry: &NewEntry) -> bool {
+    let parts = parse_payload(entry.payload.clone().into_bytes());
+    parts.is_ok_and(|parts| MetadataView::parse(parts.metadata()).is_ok_and(|view| view.mixes_keys))
+}
+
 /// Gives a copy the ids that its receipt must have. For a marker, which is not stored, returns the answer
 /// instead. The topic runs that after the earlier sends are stored.
 pub(crate) fn intercept(
