@@ -401,6 +401,9 @@ impl EntryFormats {
         if let Some(at_ms) = self.delivery_time(read) {
             encoder.set_delivery_time(at_ms);
         }
+        if let Some(version) = self.of(read.entry.header.kind)?.schema_version(&read.entry.payload) {
+            encoder.set_schema_version(version);
+        }
         self.decode(read, &mut |record| encoder.push(record))?;
         encoder.finish()
     }

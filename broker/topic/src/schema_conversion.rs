@@ -41,7 +41,8 @@ pub(crate) fn convert(
 ) -> Result<(bytes::Bytes, usize), Opaque> {
     let from = &read.entry.header;
     let target = formats.of(to)?;
-    if to == NATIVE && formats.of(from.kind)?.has_schema_ids() {
+    let source = formats.of(from.kind)?;
+    if to == NATIVE && source.has_schema_ids() && source.schema_version(&read.entry.payload).is_none() {
         let mut remover = HeaderRemover::new(dictionary, unknown);
         let mut encoder = loop {
             let mut encoder = target.encoder(from);
@@ -58,7 +59,7 @@ pub(crate) fn convert(
             return encoder.finish();
         }
     } else if target.has_schema_ids()
-        && let Some(version) = formats.of(from.kind)?.schema_version(&read.entry.payload)
+        && let Some(version) = source.schema_version(&read.entry.payload)
         && let Ok(Some(header)) = dictionary.header(version).map_err(|it| unknown.insert(it))
     {
         let mut encoder = target.encoder(from);

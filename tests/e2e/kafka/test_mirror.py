@@ -290,8 +290,22 @@ def test_the_status_and_a_promotion_work_through_every_broker(source: Kafka, clu
     for broker, topic in zip(BROKERS, topics, strict=True):
         url = cluster.http_url(broker)
         assert call(url, "POST", f"{path}/promote", {"topics": [topic]}) == [topic]
-        skipped = wait_until(partial(lambda url: call(url, "GET", path)["skipped"], url), "the groups are listed")
-        assert [it["name"] for it in skipped] == [share_group]
+        assert {it["name"]: it["state"] for it in call(url, "GET", path)["topics"]}[topic] == "promoted"
+    subscriptions = cluster.rest(BROKERS[0], "GET", f"/admin/v2/persistent/{NAMESPACE}/{topics[0]}/subscriptions")
+    assert subscriptions == [share_group]
+
+
+def test_a_share_group_continues_at_its_start_offset(source: Kafka, mirror: Mirror, here: Kafka) -> None:
+    topic, group = source.topic(), source.configure_group(unique("share"), share_auto_offset_reset="earliest")
+    source.write(topic, numbered(4))
+    with Kafka(source.address) as leaving:
+        member = leaving.share_member(group, topic)
+        acquire(member, 4)
+        assert not any(member.commit_sync().values())
+    source.write(topic, numbered(6, 4))
+    mirror.run("start", "--source", source.address, "--topics", topic, "--groups", group)
+    mirror.run("promote", topic)
+    assert [message.offset() for message in acquire(here.share_member(group, topic), 6)] == list(range(4, 10))
 
 
 def test_bad_settings_are_refused(mirror: Mirror) -> None:

@@ -1,18 +1,20 @@
-"""The mirror of a registry that is large, throttles, or has what Geminga's own does not accept."""
+"""The mirror of a registry that is large, throttles, or has what Geminga's own does not accept; and of Pulsar's schemas."""
 
 import json
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
+import pulsar
 import pytest
 from confluent_kafka import TopicPartition
+from pulsar.schema import AvroSchema, Integer, Record, String
 
 from harness.names import NAMESPACE
 from harness.rest import call, request
 from harness.server import Server
 
-from .clients import Kafka, commit, numbered, unique, wait_until
+from .clients import TIMEOUT_S, Kafka, commit, numbered, pulsar_client, unique, wait_until
 from .distant_registry import DistantRegistry
 from .mirror import Mirror
 
@@ -167,3 +169,27 @@ def test_a_large_registry_holds_up_nothing_else(source: Kafka, mirror: Mirror, h
     assert copied(mirror, f"schemas/ids/{version['id']}")["schema"] == version["schema"]
     progress = status(mirror)
     assert (progress["schemas"]["subjects"], progress["failures"]) == (5001, []) and progress["schemas"]["pending"]
+
+
+def test_pulsar_messages_keep_their_schemas(server: Server, source: Kafka, mirror: Mirror) -> None:
+    old = type("Order", (Record,), {"item": String()})
+    new = type("Order", (Record,), {"count": Integer(default=None, required_default=True), "item": String()})
+    topic = source.topic()
+    # A deletion uses up a version, so the numbers differ between the clusters.
+    server.rest("POST", f"schemas/{NAMESPACE}/{topic}/schema", {"type": "STRING", "schema": "", "properties": {}})
+    server.rest("DELETE", f"schemas/{NAMESPACE}/{topic}/schema")
+    with pulsar_client(server.url) as client:
+        client.create_producer(topic, schema=AvroSchema(old)).send(old(item="old"))
+        client.create_producer(topic, schema=AvroSchema(new)).send(new(count=2, item="new"))
+    mirror.run("start", "--source", source.address, "--topics", topic)
+    mirror.run("promote", topic)
+
+    def schemas(cluster: Server) -> list[str]:
+        return [it["data"] for it in cluster.rest("GET", f"schemas/{NAMESPACE}/{topic}/schemas")["getSchemaResponses"]]
+
+    assert schemas(mirror.server) == schemas(server)[-2:]
+    with pulsar_client(mirror.server.url) as client:
+        consumer = client.subscribe(topic, "app", schema=AvroSchema(new), initial_position=pulsar.InitialPosition.Earliest)
+        messages = [consumer.receive(TIMEOUT_S * 1000) for _ in range(2)]
+        assert [it._message.int_schema_version() for it in messages] == [0, 1]
+        assert [(it.value().count, it.value().item) for it in messages] == [(None, "old"), (2, "new")]

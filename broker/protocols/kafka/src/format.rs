@@ -14,6 +14,7 @@ use geminga_broker_rules::format::{
 };
 use geminga_broker_rules::stored_message::{QueueMessage, queue_message};
 use geminga_broker_rules::transaction::ProducerTransaction;
+use geminga_broker_schema::SchemaVersion;
 use geminga_broker_topic::table::Rows;
 use geminga_common::ids::TransactionId;
 use geminga_common::names::TopicName;
@@ -47,6 +48,10 @@ impl EntryFormat for KafkaFormat {
 
     fn mixes_keys(&self) -> bool {
         true
+    }
+
+    fn schema_version(&self, payload: &Bytes) -> Option<SchemaVersion> {
+        BatchHeader::parse(payload).ok()?.schema_version()
     }
 
     /// Subscriptions hash keys only after the conversion.
@@ -135,6 +140,10 @@ struct Encoder {
 impl EntryEncoder for Encoder {
     fn push(&mut self, record: &Record<'_>) {
         records::push(&mut self.header, &mut self.body, record);
+    }
+
+    fn set_schema_version(&mut self, version: SchemaVersion) {
+        self.header = self.header.with_schema_version(Some(version));
     }
 
     fn finish(self: Box<Self>) -> Result<(Bytes, usize), Opaque> {

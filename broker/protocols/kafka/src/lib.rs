@@ -24,6 +24,7 @@ mod nodes;
 mod offsets;
 mod partition_error;
 mod produce;
+mod pulsar_schemas;
 mod refusal;
 mod request;
 mod restored_rows;

@@ -7,10 +7,13 @@ use super::{
 use crate::configs::{Configs, DEFINITIONS, Definition, Inherited, Kind, groups};
 use crate::context::Context;
 use crate::limits::{IDLE_TIMEOUT, frame_max};
+use crate::pulsar_schemas;
 use crate::refusal::Refusal;
 use geminga_api::acls::Operation;
-use geminga_broker_auth::{NamespaceOperation, Permission, Resource};
+use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_catalog::TopicRecord;
+use geminga_broker_schema::{SchemaError, SchemaVersion};
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
@@ -22,6 +25,7 @@ const SOURCE_TOPIC: i8 = 1;
 const SOURCE_STATIC_BROKER: i8 = 4;
 const SOURCE_DEFAULT: i8 = 5;
 const SOURCE_GROUP: i8 = 8;
+const PULSAR_SCHEMA: &str = "geminga.pulsar.schema";
 
 /// Topic configs, and the broker configs that show their defaults.
 const TOPIC_DEFAULTS: &[(&str, &str)] = &[
@@ -59,10 +63,9 @@ pub(crate) async fn describe_configs(
             .with_resource_name(resource.resource_name.clone());
         (result.error_code, result.error_message) = Refusal::fields(&configs);
         let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-        let wanted = configs
-            .into_iter()
-            .flatten()
-            .filter(|it| keys.is_empty() || keys.iter().any(|key| key == it.name));
+        let wanted = configs.into_iter().flatten().filter(|it| {
+            keys.is_empty() || it.name == PULSAR_SCHEMA || keys.iter().any(|key| key == it.name)
+        });
         result.configs = wanted
             .map(|it| encode(it, &request).with_read_only(resource.resource_type == BROKER_RESOURCE))
             .collect();
@@ -90,6 +93,11 @@ fn encode(config: Described, request: &DescribeConfigsRequest) -> DescribeConfig
 
 async fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Described>, Refusal> {
     let own_id = cx.node_id();
+    if let (TOPIC_RESOURCE, Some([key])) = (resource.resource_type, resource.configuration_keys.as_deref())
+        && let Some(from) = pulsar_schemas::parse_key(key)
+    {
+        return pulsar_schema(cx, &resource.resource_name, from).await;
+    }
     match (resource.resource_type, resource.resource_name.as_str()) {
         (TOPIC_RESOURCE, name) => {
             let (admin, info) = read_topic(cx, name, Permission::Acl(Operation::DescribeConfigs)).await?;
@@ -110,6 +118,26 @@ async fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Ve
         (BROKER_RESOURCE, id) => Err(invalid_request(format!("this is broker {own_id}, not {id}"))),
         _ => Err(invalid_request("only topics, groups and brokers have configs")),
     }
+}
+
+/// See [`pulsar_schemas`].
+async fn pulsar_schema(cx: &Context, name: &str, from: SchemaVersion) -> Result<Vec<Described>, Refusal> {
+    let (admin, info) = read_topic(cx, name, Permission::Topic(TopicOperation::Consume)).await?;
+    let unavailable = |error: SchemaError| Refusal::new(ResponseError::KafkaStorageError, error.to_string());
+    let schemas = admin.schemas();
+    let versions = match schemas.versions(&info.topic).await {
+        Err(SchemaError::NotFound) => Vec::new(),
+        versions => versions.map_err(unavailable)?,
+    };
+    let Some(version) = versions.into_iter().find(|it| it.0 >= from.0) else { return Ok(Vec::new()) };
+    let describe = |stored| Described {
+        name: PULSAR_SCHEMA,
+        value: pulsar_schemas::encode(stored),
+        source: SOURCE_TOPIC,
+        kind: Kind::List(&[]),
+        documentation: None,
+    };
+    Ok(schemas.get(&info.topic, version).await.map_err(unavailable)?.map(describe).into_iter().collect())
 }
 
 pub(super) fn topic_configs(inherited: Inherited, record: &TopicRecord) -> Vec<Described> {

@@ -8,10 +8,14 @@
 //! | 27 | 8, 8 | base and highest timestamp |
 //! | 43 | 8, 2, 4 | producer id, producer epoch, base sequence |
 //! | 57 | 4 | number of records |
+//!
+//! A batch of Pulsar messages with a schema has the producer id -1 and the epoch -2. Its base sequence is the version of
+//! that schema. Clients ignore both without a producer id. From cluster level 9 on, a mirror stores such batches.
 
 use super::BatchError;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use geminga_broker_rules::format::BatchSequence;
+use geminga_broker_schema::SchemaVersion;
 use geminga_common::checksum::crc32c;
 
 pub(crate) const HEADER_LEN: usize = 61;
@@ -22,6 +26,7 @@ pub(crate) const CHECKED_FROM: usize = 21;
 /// The offset of the first byte that the length counts.
 const COUNTED_FROM: usize = 12;
 const FORMAT_VERSION: u8 = 2;
+const SCHEMA_EPOCH: i16 = -2;
 
 /// The bits of the attributes.
 pub(crate) const CODEC: u16 = 7;
@@ -90,6 +95,19 @@ impl BatchHeader {
             epoch: self.epoch.try_into().ok()?,
             first: self.base_sequence.try_into().ok()?,
         })
+    }
+
+    /// The Pulsar schema of its values.
+    pub(crate) fn schema_version(&self) -> Option<SchemaVersion> {
+        let is_marked = self.producer == -1 && self.epoch == SCHEMA_EPOCH;
+        self.base_sequence.try_into().ok().filter(|_| is_marked).map(SchemaVersion)
+    }
+
+    /// The same header without a producer, and with this Pulsar schema.
+    pub(crate) fn with_schema_version(self, version: Option<SchemaVersion>) -> Self {
+        let marked = version.and_then(|version| Some((SCHEMA_EPOCH, version.0.try_into().ok()?)));
+        let (epoch, base_sequence) = marked.unwrap_or((-1, -1));
+        Self { producer: -1, epoch, base_sequence, ..self }
     }
 
     /// Builds a batch with a new length and checksum. `body` is already compressed.

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::{Buf as _, Bytes};
 use geminga_bookie_client::entry::Kind;
 use geminga_broker_rules::format::Record;
+use geminga_broker_schema::SchemaVersion;
 use geminga_broker_topic::NewBatch;
 use geminga_common::checksum::crc32c;
 use geminga_proto::compression::UNCOMPRESSED_BYTES_MAX;
@@ -91,13 +92,8 @@ pub(super) fn committed(data: PartitionData, from: u64) -> Result<Fetched> {
 }
 
 fn seal(header: BatchHeader, body: &[u8]) -> NewBatch {
-    let header = BatchHeader {
-        attributes: header.attributes & !TRANSACTIONAL,
-        producer: -1,
-        epoch: -1,
-        base_sequence: -1,
-        ..header
-    };
+    let header = BatchHeader { attributes: header.attributes & !TRANSACTIONAL, ..header }
+        .with_schema_version(header.schema_version());
     NewBatch {
         kind: Kind::KafkaBatch,
         payload: header.seal(body).into(),
@@ -117,6 +113,15 @@ impl Committed {
     /// The offset after its last record.
     pub(super) fn end(&self) -> u64 {
         self.offset + u64::from(self.header.last_delta) + 1
+    }
+
+    /// The Pulsar schema of its values, if the source is Geminga.
+    pub(super) fn schema_version(&self) -> Option<SchemaVersion> {
+        self.header.schema_version()
+    }
+
+    pub(super) fn set_schema_version(&mut self, version: Option<SchemaVersion>) {
+        self.header = self.header.with_schema_version(version);
     }
 
     /// `None` if it has no record at this offset.
@@ -143,7 +148,8 @@ impl Committed {
     /// The runs of consecutive records from `from` on, each with its offset.
     pub(super) fn split(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, NewBatch)>> {
         let empty =
-            BatchHeader { attributes: self.header.attributes & !DELETE_HORIZON, ..BatchHeader::EMPTY };
+            BatchHeader { attributes: self.header.attributes & !DELETE_HORIZON, ..BatchHeader::EMPTY }
+                .with_schema_version(self.schema_version());
         let mut runs: Vec<(u64, BatchHeader, Vec<u8>)> = Vec::new();
         records::for_each(
             &self.header,

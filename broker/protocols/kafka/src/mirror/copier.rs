@@ -8,6 +8,7 @@ use super::connection::{Connection, check};
 use super::link::Link;
 use super::source::{self, EARLIEST, LATEST, Remote, Source};
 use super::topics::compacts;
+use super::versions::Versions;
 use crate::catalog::TopicInfo;
 use anyhow::{Context as _, Result, anyhow, bail};
 use futures::StreamExt as _;
@@ -48,6 +49,7 @@ struct Partition {
     receipt: Option<BoxFuture<'static, Result<()>>>,
     /// The first offset here, and when it may be raised again.
     first: (u64, Mono),
+    versions: Versions,
 }
 
 /// One run of the copy. It ends with `stop`, and is repeated with fresh leaders after an error.
@@ -122,6 +124,7 @@ impl Copier<'_> {
             leader_epoch: None,
             receipt: None,
             first: (bounds.first, Mono::ZERO),
+            versions: Versions::default(),
         };
         self.step_back(&mut partition).await.with_context(|| name.to_string())?;
         Ok(partition)
@@ -224,7 +227,11 @@ impl Copier<'_> {
         }
         let from = it.position;
         let bytes_max = self.link.shared.core.config().max_message();
-        for batch in fetched.batches.into_iter().filter(|batch| batch.end() > from) {
+        for mut batch in fetched.batches.into_iter().filter(|batch| batch.end() > from) {
+            if let Some(version) = batch.schema_version() {
+                let local = it.versions.translate(self.link, leader, &it.topic, version);
+                batch.set_schema_version(Box::pin(local).await?);
+            }
             match batch.whole(from, bytes_max) {
                 Some(whole) => append(it, whole).await,
                 None => {

@@ -10,6 +10,7 @@
 //! | `connection`, `source` | a client of one broker of the source; of all its brokers |
 //! | `copier`, `batches` | copies the partitions that this broker owns; selects and rewrites their batches |
 //! | `topics`, `offsets`, `schemas` | copy everything else, on one broker, which keeps the results in `progress` |
+//! | `versions`, `share_groups` | copy Pulsar's schemas with their first batch; the positions of share groups at a promotion |
 //! | `registry`, `subject` | a client of the source's Schema Registry; copies one of its subjects |
 //! | `lag`, `status`, `promotion` | compare the two sides; report that; end the copy of topics |
 
@@ -24,10 +25,12 @@ mod progress;
 mod promotion;
 mod registry;
 mod schemas;
+mod share_groups;
 mod source;
 mod status;
 mod subject;
 mod task;
 mod topics;
+mod versions;
 
 pub(crate) use control::Mirrors;

@@ -10,9 +10,9 @@ use anyhow::{Context as _, Result};
 use futures::StreamExt as _;
 use geminga_broker_catalog::mirrors::TopicMirror;
 use kafka_protocol::messages::offset_fetch_response::OffsetFetchResponseTopic;
-use kafka_protocol::messages::{BrokerId, ListGroupsRequest, OffsetFetchRequest};
+use kafka_protocol::messages::{BrokerId, GroupId, ListGroupsRequest, OffsetFetchRequest};
 use kafka_protocol::protocol::StrBytes;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -28,8 +28,6 @@ pub(super) struct OffsetReport {
     /// Why some brokers of the source could not be asked.
     pub(super) error: Option<String>,
     pub(super) failures: Failures,
-    /// Their positions are not copied.
-    pub(super) share_groups: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -43,6 +41,8 @@ pub(super) struct OffsetProgress {
 #[derive(Default)]
 pub(super) struct Committed {
     groups: Vec<(String, Vec<OffsetFetchResponseTopic>)>,
+    /// Each with its coordinator. Their positions are read only at a promotion.
+    pub(super) share_groups: Vec<(GroupId, BrokerId)>,
     pub(super) report: OffsetReport,
 }
 
@@ -68,7 +68,7 @@ impl Committed {
         for group in listed.groups.into_iter().filter(|it| link.groups.is_match(&it.group_id)) {
             let name = group.group_id.to_string();
             if &*group.protocol_type == "share" {
-                self.report.share_groups.insert(name);
+                self.share_groups.push((group.group_id, id));
             } else if (1..=ID_BYTES_MAX).contains(&name.len()) {
                 requests.push(OffsetFetchRequest::default().with_group_id(group.group_id).with_topics(None));
             } else {

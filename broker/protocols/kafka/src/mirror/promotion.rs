@@ -5,7 +5,7 @@ use super::link::{Failures, Link, local_end, local_topics, update};
 use super::offsets::Committed;
 use super::progress::Progress;
 use super::source::Source;
-use super::{schemas, topics};
+use super::{schemas, share_groups, topics};
 use crate::catalog::TopicInfo;
 use crate::context::Shared;
 use anyhow::{Result, bail, ensure};
@@ -197,6 +197,11 @@ pub(super) async fn promote(link: &Link, progress: &Progress, names: &[String]) 
     }
     committed.store(link, &mut copied, &|name| repeats_all || names.iter().any(|it| it == name)).await?;
     this.refuse_without_offsets(&committed);
+    for (name, reason) in
+        share_groups::copy(link, &mut this.source, &committed.share_groups, &this.topics).await
+    {
+        this.refuse(&name, reason);
+    }
     let topics = this.switch().await?;
     // A group may have passed aborted records at the end. Its offset is valid here only now.
     link.shared.catalog.refresh(link.namespace(), None).await;

@@ -69,7 +69,6 @@ pub(super) async fn status(link: &Link, progress: &Progress) -> Result<MirrorSta
     let item = |kind| move |(name, reason)| MirrorItem { kind, name, reason };
     let failed_groups = offsets.failures.into_iter().map(item(MirrorItemKind::Group));
     let failed_subjects = schemas.failures.into_iter().map(item(MirrorItemKind::Subject));
-    let share_groups = offsets.share_groups.into_iter().map(|name| (name, "it is a share group".to_owned()));
     let contexts =
         schemas.other_contexts.into_iter().map(|name| (name, "it needs a namespace of its own".to_owned()));
     let counts = MirrorSchemas { subjects: schemas.subjects, pending: schemas.pending };
@@ -79,9 +78,6 @@ pub(super) async fn status(link: &Link, progress: &Progress) -> Result<MirrorSta
         topics: rows.into_values().collect(),
         schemas: link.stored.settings.schema_registry.as_ref().map(|_| counts),
         failures: failed_groups.chain(failed_subjects).collect(),
-        skipped: share_groups
-            .map(item(MirrorItemKind::Group))
-            .chain(contexts.map(item(MirrorItemKind::Context)))
-            .collect(),
+        skipped: contexts.map(item(MirrorItemKind::Context)).collect(),
     })
 }

@@ -70,7 +70,7 @@ fn configs(described: &DescribeConfigsResult, inherited: Inherited) -> Result<Co
     Ok(copied.collect())
 }
 
-fn describe(names: impl IntoIterator<Item = StrBytes>) -> DescribeConfigsRequest {
+pub(super) fn describe(names: impl IntoIterator<Item = StrBytes>) -> DescribeConfigsRequest {
     let resource = |name| {
         let resource = DescribeConfigsResource::default().with_resource_type(TOPIC_RESOURCE);
         resource.with_resource_name(name).with_configuration_keys(None)
