@@ -39,14 +39,7 @@ def test_formats(world: World) -> None:
             for payload in numbers(0, 50):
                 producer.send_async(payload, lambda *_: None, partition_key="k", properties={"a": "b"}, event_timestamp=7)
             producer.flush()
-        target.link.cut()
         source.client.create_producer(topic, chunking_enabled=True).send(large)
-        if not source.crash and target.crash:
-            # Pulsar's replicator drops a full chunk if its own additions take that over the receiver's limit.
-            with (world.directory / f"{target.name}.toml").open("a") as config:
-                config.write('max_message_size = "6MiB"\n')
-            target.crash()
-        target.link.restore()
         source.publish(topic, [b"local"], disable_replication=True)
         source.publish(topic, [b"addressed"], replication_clusters=[target.name])
         source.await_replicated(topic, target)
@@ -348,6 +341,20 @@ def test_forged_copies(world: World) -> None:
         raw.producer("persistent://public/default/t")
         for extra in ([(20, 13)], [(4, position), (5, "west")]):
             expect(str(raw.publish(extra=extra)), "SEND_ERROR(NotAllowedError)", "the answer")
+
+
+@pytest.mark.only_geminga
+def test_there_is_room_for_the_metadata_that_pulsars_replicator_adds_to_a_full_chunk(world: World) -> None:
+    """That replicator is a Java client, which drops a message above the announced limit."""
+    site, limit = world.standalone("east"), 5 << 20
+    position = wire.message((1, "__MSG_PROP_REPL_SOURCE_POSITION"), (2, f"{wire.MAX_U64}:{wire.MAX_U64}"))
+    added = wire.message((4, position), (5, "w" * 255))
+    with wire.Raw("127.0.0.1", int(site.url.rsplit(":", 1)[1]), handshake=False) as raw:
+        announced = raw.ask(wire.command("CONNECT", (1, "Pulsar-Java-v4.0.8"), (4, 21))).get(3)
+        assert announced >= limit + len(added)
+        raw.producer("persistent://public/default/t")
+        raw.write(wire.send(1, 0, wire.metadata(), bytes(announced), checksum="none"))
+        expect(str(raw.answer(TIMEOUT_S)), "SEND_RECEIPT", "the answer")
 
 
 def secure_site(world: World) -> Site:

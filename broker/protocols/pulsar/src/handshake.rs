@@ -52,8 +52,17 @@ pub(crate) async fn authenticate(
     Ok(Some(sender))
 }
 
+/// The limit to announce to a client. Pulsar's replicator is a Java client that cannot be told from others. It adds
+/// metadata to each message, and drops the message if that exceeds the limit, as it would for every full chunk. Frames
+/// may exceed the limit by more than this margin, here and in Pulsar.
+fn announced_limit(library: ClientLibrary, max_message_size: usize) -> usize {
+    const REPLICATOR_MARGIN: usize = 1024;
+    max_message_size + if library == ClientLibrary::Java { REPLICATOR_MARGIN } else { 0 }
+}
+
 /// Records what the client announced, and sends CONNECTED.
 pub(crate) fn accept(cx: &Context, connect: wire::CommandConnect, max_message_size: usize) {
+    let library = ClientLibrary::parse(&connect.client_version);
     let protocol_version = connect.protocol_version().min(PROTOCOL_VERSION);
     let route = match connect.proxy_to_broker_url() {
         "" if cx.core.addresses().listeners.is_empty() => ClientRoute::Direct,
@@ -64,7 +73,7 @@ pub(crate) fn accept(cx: &Context, connect: wire::CommandConnect, max_message_si
     cx.listed.identify("pulsar", &cx.session.principal().role());
     cx.peer.set_handshake(Handshake {
         route,
-        library: ClientLibrary::parse(&connect.client_version),
+        library,
         client_version: connect.client_version,
         protocol_version,
         supports_partial_producer: connect
@@ -81,7 +90,7 @@ pub(crate) fn accept(cx: &Context, connect: wire::CommandConnect, max_message_si
         c.connected = Some(Box::new(wire::CommandConnected {
             server_version: SERVER_VERSION.to_owned(),
             protocol_version: Some(protocol_version),
-            max_message_size: Some(max_message_size as i32),
+            max_message_size: Some(announced_limit(library, max_message_size) as i32),
             feature_flags: Some(wire::FeatureFlags {
                 supports_topic_watchers: Some(true),
                 supports_get_partitioned_metadata_without_auto_creation: Some(true),
