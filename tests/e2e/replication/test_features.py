@@ -191,6 +191,23 @@ def test_a_rebuilt_cluster_is_not_deduplicated(world: World) -> None:
     expect(west.contents(topic), numbers(0, 6), "the copies")
 
 
+@pytest.mark.only_geminga
+def test_a_topic_that_pulsar_has_created_again_is_not_deduplicated(world: World) -> None:
+    """Its positions start again, and it sends no incarnation."""
+    west, topic = world.standalone("west"), "public/default/t"
+    west.admin("POST", "namespaces/public/default/deduplication", True)
+    west.subscribe(topic).close()
+    for copies in [("9:5", 100)], [("9:5", 100), ("1:0", 200), ("1:0", 200), ("1:1", 150)], [("1:0", 200), ("1:1", 150)]:
+        with wire.Raw("127.0.0.1", int(west.url.rsplit(":", 1)[1])) as raw:
+            expect(str(raw.producer(f"persistent://{topic}", name="pulsar.repl.east-->west")), "PRODUCER_SUCCESS", "the answer")
+            for number, (position, publish_ms) in enumerate(copies):
+                source = wire.message((1, "__MSG_PROP_REPL_SOURCE_POSITION"), (2, position))
+                metadata = wire.message((1, "app"), (2, number), (3, publish_ms), (4, source), (5, "east"))
+                expect(str(raw.ask(wire.send(1, number, metadata, position.encode()))), "SEND_RECEIPT", "the answer")
+        west.admin("PUT", f"persistent/{topic}/unload")
+    expect(west.contents(topic), [b"9:5", b"1:0", b"1:1"], "the copies")
+
+
 def test_non_persistent_topics(world: World) -> None:
     sites = east, west = world.pair()
     path = f"non-persistent/{world.namespace}/t"

@@ -258,7 +258,7 @@ fn apply(mut sequences: Sequences, entries: &[ReadEntry], formats: &EntryFormats
     for entry in entries {
         if let Some((key, position)) = formats.source(entry.entry.header.kind, &entry.entry.payload) {
             let cluster = sequences.producer(&key.into());
-            cluster.stored.accept_copy(position);
+            cluster.stored.accept_copy(position, formats.inspect(entry, false).map_or(0, |it| it.publish_ms));
             cluster.used_ms = entry.entry.header.timestamp_ms;
             continue;
         }

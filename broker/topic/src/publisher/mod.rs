@@ -440,7 +440,7 @@ impl Publisher {
             if let Some((name, known)) = &mut known {
                 let is_new = if are_copies {
                     let source = formats.source(Kind::Messages, &entry.payload.clone().into_bytes());
-                    source.is_none_or(|(_, position)| known.accepted.accept_copy(position))
+                    source.is_none_or(|(_, position)| known.accepted.accept_copy(position, entry.publish_ms))
                 } else {
                     repeats::accept(known, formats, &mut entry, info.chunk)
                 };

@@ -10,7 +10,7 @@
 //! An unfinished chunked message has 1 its sequence id, 2 its publish time and 3 the id of its last stored chunk.
 //! An encrypted batch has 1 the hash of its encrypted key and 2 its publish time.
 //! Under the name `pulsar.repl.<cluster>`, fields 3 and 5 are the ledger and entry id that the last copy has in
-//! that cluster, and the optional field 6 is the incarnation of the topic there.
+//! that cluster, the optional field 6 is the incarnation of the topic there, and field 9 is the latest publish time of a copy.
 
 use super::early_ids::EarlyIds;
 use bytes::Bytes;
@@ -91,14 +91,21 @@ impl Progress {
     }
 
     /// Records a copy of another cluster's entry at `source`. Returns `false` if it is a duplicate.
-    pub(super) fn accept_copy(&mut self, source: SourcePosition) -> bool {
+    ///
+    /// Apache Pulsar sends no incarnation. But a repeated copy was not published after all that have been accepted, so a
+    /// later one at an earlier position comes from a new topic.
+    pub(super) fn accept_copy(&mut self, source: SourcePosition, publish_ms: u64) -> bool {
         let position = (Some(source.position.ledger.0 as i64), Some(source.position.entry.0 as i64));
         let incarnation = source.incarnation.and_then(NonZeroU64::new).or(self.incarnation);
-        let is_recreated = self.incarnation.is_some() && incarnation != self.incarnation;
+        let is_recreated = match self.incarnation {
+            Some(_) if source.incarnation.is_some() => incarnation != self.incarnation,
+            _ => source.incarnation.is_none() && (1..publish_ms).contains(&self.highest_ms),
+        };
         let is_new = is_recreated || position > (self.highest, self.in_batch);
         if is_new {
             (self.highest, self.in_batch) = position;
             self.incarnation = incarnation;
+            self.highest_ms = self.highest_ms.max(publish_ms);
         }
         is_new
     }
@@ -271,7 +278,11 @@ impl StoredProducer {
             name: name.to_owned(),
             used_ms: producer.used_ms,
             highest: progress.highest,
-            highest_ms: if progress.in_batch > progress.highest { progress.highest_ms } else { 0 },
+            highest_ms: if progress.in_batch > progress.highest || is_replicator(name) {
+                progress.highest_ms
+            } else {
+                0
+            },
             in_batch: progress.in_batch,
             in_batch_key: progress.in_batch_key,
             encrypted: progress.encrypted,

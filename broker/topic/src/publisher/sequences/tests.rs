@@ -94,12 +94,12 @@ fn a_cluster_is_remembered_until_its_topic_is_created_again() {
     let mut sequences = Sequences::default();
     let name = "pulsar.repl.west".into();
     let copy = |incarnation| SourcePosition { incarnation, position: AT };
-    sequences.producer(&name).stored.accept_copy(copy(Some(7)));
+    sequences.producer(&name).stored.accept_copy(copy(Some(7)), 0);
     sequences.roll_back([]);
     let snapshot = sequences.snapshot(AT, 2 * FORGET_AFTER_MS, |_| false);
     assert!(snapshot.ends_with(&[24, 3, 40, 4, 48, 7]));
     let mut progress = Sequences::decode(&snapshot).unwrap().0.producer(&name).stored;
-    let are_new = [Some(7), None, Some(8), Some(8)].map(|it| progress.accept_copy(copy(it)));
+    let are_new = [Some(7), None, Some(8), Some(8)].map(|it| progress.accept_copy(copy(it), 0));
     assert_eq!(are_new, [false, false, true, false]);
 }
 
