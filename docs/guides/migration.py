@@ -37,8 +37,11 @@ def connect(old: Cluster, new: Cluster, tenant: str) -> None:
     for here, there in (new, old), (old, new):
         here.admin(f"clusters create {there.name} --peer-url {there.url} --peer-http {there.http}")
         here.admin(f"tenants update {tenant} --allowed-clusters {old.name},{new.name}")
+    old.admin(f"subscriptions create {tenant}/eu/orders pulsar.repl.{new.name} --from earliest")
+    for here in new, old:
         here.admin(f"namespaces policies set {tenant}/eu replication {old.name},{new.name}")
         here.replicate_subscription(f"{tenant}/eu/orders")
+    old.admin(f"topics unload {tenant}/eu/orders")
 
 
 def receive(consumer: pulsar.Consumer) -> int:
@@ -68,7 +71,7 @@ def move(source: Cluster, target: Cluster, topic: str, first: int) -> int:
         while received[-1] != order:
             received.append(receive(consumer))
     print(f"consumed orders {first} to {order - 1} on {source.name}, then {received[0]} to {order} on {target.name}")
-    if received != list(range(received[0], order + 1)) or received[0] == 0:
+    if received != list(range(received[0], order + 1)) or received[0] <= 0:
         sys.exit(f"wrong: expected only the last orders, without a gap, but received {received}")
     return order + 1
 
@@ -79,7 +82,14 @@ def rehearse(old: Cluster, new: Cluster) -> None:
     old.admin(f"tenants create {tenant} --allowed-clusters {old.name}")
     old.admin(f"namespaces create {tenant}/eu")
     old.client.subscribe(topic, "billing").close()
+    with closing(old.client.create_producer(topic)) as producer:
+        producer.send(b"-1")
     connect(old, new, tenant)
+    deadline = time.monotonic() + 120
+    while not new.backlog(topic):
+        if time.monotonic() > deadline:
+            sys.exit("wrong: the backlog from before the replication was not copied")
+        time.sleep(0.1)
     move(new, old, topic, first=move(old, new, topic, first=0))
     for here, there in (new, old), (old, new):
         here.admin(f"namespaces policies set {tenant}/eu replication {here.name}")

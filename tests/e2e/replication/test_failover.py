@@ -1,5 +1,7 @@
 """After a failover, a replicated subscription continues at its first unacknowledged message."""
 
+from datetime import timedelta
+
 import pulsar
 import pytest
 
@@ -64,6 +66,45 @@ def test_a_backlog_after_a_reload_and_back(world: World) -> None:
     expect_next(b, topic, 100, b"a300")
     consume(b, topic, 1)
     expect_next(a, topic, 99, b"a301")
+
+
+def test_a_delayed_message_from_before_the_replication_is_not_passed(world: World) -> None:
+    a, b = start(world, "ab")
+    world.set_policy(a, "replication", [a.name])
+    topic = world.topic(a)
+    subscribe(a, topic).close()
+    a.publish(topic, [b"delayed"], deliver_after=timedelta(hours=1))
+    world.topic(b)
+    subscribe(b, topic).close()
+    burst(b, topic, 2, a)
+    world.set_policy(a, "replication", [a.name, b.name])
+    wait_until(lambda: a.replicator(topic, b), "the replication has begun")
+    burst(a, topic, 10, b)
+    consume(b, topic, 7)
+    wait_until(lambda: a.stats(topic)["subscriptions"]["s"]["msgBacklog"] <= 6, "it follows", timeout=30)
+    consume(b, topic, 5)
+    wait_until(lambda: a.stats(topic)["subscriptions"]["s"]["msgBacklog"] <= 1, "it follows", timeout=30)
+    world.set_policy(a, "delayedDelivery", {"active": False, "tickTime": 1000})
+    a.publish(topic, [b"last"])
+    assert receive(subscribe(a, topic)).data() == b"delayed"
+
+
+def test_a_prepared_replicator_copies_the_backlog_and_ends_with_the_policy(world: World) -> None:
+    a, b = start(world, "ab")
+    world.set_policy(a, "replication", [a.name])
+    topic = world.topic(a)
+    subscribe(a, topic).close()
+    burst(a, topic, 10)
+    path = f"persistent/{topic}/subscription/pulsar.repl"
+    assert a.status("PUT", f"{path}.unknown") != 200
+    a.admin("PUT", f"{path}.{b.name}", {"ledgerId": -1, "entryId": -1})
+    a.admin("PUT", f"persistent/{topic}/unload")
+    world.set_policy(a, "replication", [a.name, b.name])
+    a.await_replicated(topic, b)
+    consume(b, topic, 4)
+    expect_next(a, topic, 6, b"a4")
+    world.set_policy(a, "replication", [a.name])
+    wait_until(lambda: list(a.admin("GET", f"persistent/{topic}/internalStats")["cursors"]) == ["s"], "the cursor is deleted")
 
 
 def test_another_order_skips_nothing(world: World) -> None:

@@ -72,7 +72,7 @@ pub struct CursorImage {
     pub ack_properties: Vec<(String, u64)>,
     /// Properties of the subscription.
     pub properties: Properties,
-    /// When the cursor was created, in ms since 1970.
+    /// When the cursor was created, in ms since 1970. It is 0 for the copy of another cluster's subscription.
     pub created_ms: u64,
     /// Whether the subscription's state is replicated to other clusters.
     pub replicated: bool,

@@ -3,13 +3,15 @@
 use super::reserved_names::not_found;
 use super::subscription::Subscription;
 use super::subscription::filtering::Filtering;
+use super::subscription::replicator_start::PREPARED;
 use super::table::Subscriptions;
-use super::{acks, attach, filtering, persist, selectors};
+use super::{acks, attach, filtering, persist, replication, selectors};
 use crate::request::{BacklogEntry, ExpireLimit, SeekTarget};
 use crate::state::TopicState;
 use crate::subscriptions::reserved_names::check_name;
 use crate::subscriptions::subscription::replicated_property::with_replicated_flag;
 use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_catalog::clusters::is_replicator;
 use geminga_broker_rules::{Reply, TopicError};
 use geminga_broker_storage::cursor::{self, CursorImage};
 use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
@@ -36,19 +38,31 @@ pub(crate) fn create(
     topic: &mut TopicState,
     name: SubscriptionName,
     at: &SeekTarget,
-    properties: BTreeMap<String, String>,
+    mut properties: BTreeMap<String, String>,
     reply: Reply<()>,
 ) {
     if subs.get(&name).is_some() {
         return reply.send(Err(TopicError::Conflict("Subscription already exists for topic".to_owned())));
     }
-    if let Err(error) = check_name(&name).and(Filtering::of(&properties)) {
+    // A replicator that is being started creates its own subscription.
+    if replication::may_prepare(topic, &name) && !subs.creating.contains_key(&name) {
+        properties = [(PREPARED.to_owned(), "true".to_owned())].into();
+    } else if let Err(error) = check_name(&name).and(Filtering::of(&properties)) {
         return reply.send(Err(error));
     }
     let start = match at {
         SeekTarget::Earliest | SeekTarget::Time(_) => topic.positions(true).first(),
         SeekTarget::Latest => topic.log.end(),
         SeekTarget::Entry(position, _) => topic.positions(true).clamp(*position),
+    };
+    // The policy may name the cluster while the cursor is written.
+    let reply = if is_replicator(name.as_str()) {
+        subs.resume.reply(|subs, topic, created| {
+            replication::reconcile(subs, topic);
+            reply.send(created);
+        })
+    } else {
+        reply
     };
     let image = CursorImage { properties, ..attach::new_cursor(topic, start) };
     attach::create(subs, topic, name, image, reply);
@@ -61,7 +75,9 @@ pub(crate) fn delete(
     force: bool,
     reply: Reply<()>,
 ) {
-    if let Err(error) = check_name(&name) {
+    if let Err(error) = check_name(&name)
+        && !subs.get(&name).is_some_and(|sub| sub.properties.contains_key(PREPARED))
+    {
         return reply.send(Err(error));
     }
     if !force

@@ -35,6 +35,8 @@ pub(crate) struct Link {
     pub(crate) markers: VecDeque<(Position, Marker)>,
     /// For each subscription's incarnation, the last position that it has reported to the other cluster.
     pub(crate) updated: HashMap<u64, Position>,
+    /// The incarnations of the subscriptions whose backlog from before the replication has been searched for copies.
+    pub(crate) scanned: BTreeSet<u64>,
     pub(crate) traffic: Meter<2>,
     pub(crate) totals: [u64; 2],
 }
@@ -47,6 +49,7 @@ impl Link {
             connection: Err(StallCause::Connecting.with("the replicator is starting")),
             markers: VecDeque::new(),
             updated: HashMap::new(),
+            scanned: BTreeSet::new(),
             traffic: Meter::new(now),
             totals: [0; 2],
         }

@@ -2,7 +2,7 @@
 
 use super::read_backoff::ReadBackoff;
 use super::subscription::delay_reader::DelayReader;
-use super::subscription::{ConsumerIdentity, earlier_selectors};
+use super::subscription::{ConsumerIdentity, earlier_selectors, replicator_start};
 use super::table::Subscriptions;
 use crate::request::SeekTarget;
 use crate::sink::ConsumerClosed;
@@ -86,8 +86,9 @@ fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position:
     sub.acks_changed(topic.mono());
     sub.work = None;
     let mut properties = sub.properties.clone();
-    let cleared =
-        earlier_selectors::remove(&mut properties).then(|| with_replicated_flag(properties.clone(), sub));
+    let has_changed =
+        earlier_selectors::remove(&mut properties) | replicator_start::lower_start(&mut properties, position);
+    let cleared = has_changed.then(|| with_replicated_flag(properties.clone(), sub));
     sub.set_properties(properties);
     sub.last_batch_read = None;
     sub.journal.reset();

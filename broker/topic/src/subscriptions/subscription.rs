@@ -13,6 +13,7 @@ pub(crate) mod queue_decoder;
 pub(crate) mod queue_journal;
 pub(crate) mod queue_source;
 pub(crate) mod replicated_property;
+pub(crate) mod replicator_start;
 pub(crate) mod tracking;
 pub(crate) mod view_block;
 
@@ -226,6 +227,8 @@ pub(crate) struct Subscription {
     pub(super) replicated: bool,
     /// The value of `replicated` with which the cursor was created.
     pub(super) created_replicated: bool,
+    /// It was created as the copy of another cluster's replicated subscription.
+    pub(super) is_from_other_cluster: bool,
     pub(crate) properties: BTreeMap<String, String>,
     pub(super) idle: IdleTime,
     pub(super) drops: Option<Box<drops::Drops>>,
@@ -283,6 +286,7 @@ impl Subscription {
             closed_by_seek: Vec::new(),
             replicated: false,
             created_replicated: false,
+            is_from_other_cluster: false,
             properties: BTreeMap::new(),
             idle: IdleTime::default(),
             drops: None,

@@ -140,6 +140,7 @@ impl Subscriptions {
         sub.idle = IdleTime::take_from(&mut image.properties);
         sub.replicated = take_replicated_flag(&mut image.properties).unwrap_or(image.replicated);
         sub.created_replicated = image.replicated;
+        sub.is_from_other_cluster = image.created_ms == 0;
         sub.set_properties(image.properties);
         self.by_name.insert(sub)
     }

@@ -4,10 +4,12 @@
 //! [`Frontier`]. The other cluster reads from its own floor on, and acknowledges entries until one is not before the
 //! frontier. A busy subscription keeps passing snapshots, so it causes no such reads.
 
+use super::uncopied;
 use crate::state::TopicState;
 use crate::state::continuation::Resume;
 use crate::subscriptions::acks;
 use crate::subscriptions::replication_state::Report;
+use crate::subscriptions::subscription::Subscription;
 use crate::subscriptions::table::Subscriptions;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_rules::replication::{Frontier, Marker, SourcePosition};
@@ -17,7 +19,7 @@ use geminga_common::names::SubscriptionName;
 
 const READ_LIMIT: ReadLimit = ReadLimit { entries: 256, bytes: 1 << 20 };
 
-fn after(position: Position) -> Position {
+pub(super) fn after(position: Position) -> Position {
     Position::new(position.ledger, EntryId(position.entry.0.saturating_add(1)))
 }
 
@@ -31,7 +33,7 @@ fn own_position(topic: &TopicState, position: Position) -> SourcePosition {
 
 /// Passes some entries from `from` on to `then`. It gets none after an error, which leaves the position to a later
 /// frontier or snapshot.
-fn read(
+pub(super) fn read(
     resume: &Resume<Subscriptions>,
     from: Position,
     then: impl FnOnce(&mut Subscriptions, &TopicState, &[ReadEntry]) + Send + 'static,
@@ -117,30 +119,52 @@ fn scan(resume: &Resume<Subscriptions>, key: u64, from: Position, floor: Positio
 pub(super) fn received(
     subs: &mut Subscriptions,
     topic: &TopicState,
+    cluster: &str,
     name: SubscriptionName,
     frontier: Frontier,
 ) {
     if let Some(creating) = subs.creating.get_mut(&name) {
-        return creating
-            .replies
-            .push(subs.resume.reply(|subs, topic, _| received(subs, topic, name, frontier)));
+        let cluster = cluster.to_owned();
+        let repeat = subs.resume.reply(move |subs, topic, _| received(subs, topic, &cluster, name, frontier));
+        return creating.replies.push(repeat);
+    }
+    let kept = subs.get(&name).and_then(|sub| uncopied::end(subs, topic, sub, cluster));
+    let reached =
+        frontier.get(own_cluster(topic)).filter(|it| it.incarnation == Some(topic.log.created_ms()));
+    if let Some(end) = kept.filter(|end| reached.is_some_and(|reached| reached.position >= *end)) {
+        uncopied::pass_copies(subs, &name, cluster, end);
     }
     if let Some(sub) = subs.by_name.get(&name).filter(|sub| sub.replicated && sub.is_durable())
         && let Some(replication) = &mut subs.replication
         && replication.frontiers.incoming.insert(sub.incarnation, frontier).is_none()
     {
-        follow(&subs.resume, name, sub.incarnation, sub.floor(topic));
+        follow(&subs.resume, name, sub.incarnation, kept, next_to_follow(sub, topic, kept));
     }
 }
 
-/// Acknowledges the entries from the floor `from` on that are before the subscription's incoming frontier.
-fn follow(resume: &Resume<Subscriptions>, name: SubscriptionName, key: u64, from: Position) {
+/// The first unacknowledged entry, apart from those before `kept`; see [`uncopied::end`].
+fn next_to_follow(sub: &Subscription, topic: &TopicState, kept: Option<Position>) -> Position {
+    match kept {
+        None => sub.floor(topic),
+        Some(end) => sub.acks.next_unacked(end, &sub.log(topic)).unwrap_or(topic.log.end()),
+    }
+}
+
+/// Acknowledges the entries from the first unacknowledged one, `from`, on that are before the subscription's incoming
+/// frontier.
+fn follow(
+    resume: &Resume<Subscriptions>,
+    name: SubscriptionName,
+    key: u64,
+    kept: Option<Position>,
+    from: Position,
+) {
     read(resume, from, move |subs, topic, entries| {
         let Some(incoming) = subs.replication.as_mut().map(|it| &mut it.frontiers.incoming) else { return };
         let (Some(frontier), Some(sub)) = (incoming.remove(&key), subs.by_name.get_mut(&name)) else {
             return;
         };
-        if topic.closing || sub.incarnation != key || sub.fenced || sub.floor(topic) < from {
+        if topic.closing || sub.incarnation != key || sub.fenced || next_to_follow(sub, topic, kept) < from {
             return;
         }
         let is_done = |entry: &&ReadEntry| {
@@ -150,13 +174,14 @@ fn follow(resume: &Resume<Subscriptions>, name: SubscriptionName, key: u64, from
         };
         let Some(last) = entries.iter().take_while(is_done).last() else { return };
         let old_floor = sub.acks.floor();
-        if sub.acks.advance_floor(after(last.position), &sub.log(topic)) {
+        if next_to_follow(sub, topic, kept) <= last.position {
+            sub.acks.ack_range(kept.map_or(old_floor, |_| from), after(last.position), &sub.log(topic));
             acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
             sub.is_consumed_here = false;
         }
         if entries.last().is_some_and(|end| end.position == last.position) {
             incoming.insert(key, frontier);
-            follow(&subs.resume, name, key, sub.floor(topic));
+            follow(&subs.resume, name, key, kept, next_to_follow(sub, topic, kept));
         }
     });
 }

@@ -1,6 +1,6 @@
 //! Replicated subscriptions: sends and answers markers, and moves subscriptions as other clusters report.
 
-use super::{frontiers, link_mut};
+use super::{frontiers, link_mut, uncopied};
 use crate::compacted_view::START;
 use crate::state::TopicState;
 use crate::subscriptions::replication_state::{Link, Replication};
@@ -45,11 +45,11 @@ pub(crate) fn received(subs: &mut Subscriptions, topic: &mut TopicState, from: &
         // A position past the end belongs to an earlier topic of this name.
         Marker::Update(_, below) if below > end => {}
         Marker::Update(name, below) => advance(subs, topic, from, name, below),
-        Marker::Consumed(name, frontier) => frontiers::received(subs, topic, name, frontier),
+        Marker::Consumed(name, frontier) => frontiers::received(subs, topic, from, name, frontier),
     }
 }
 
-/// Acknowledges all entries before `below`, and creates the subscription if necessary.
+/// Acknowledges the entries before `below` that the other cluster has, and creates the subscription if necessary.
 fn advance(
     subs: &mut Subscriptions,
     topic: &mut TopicState,
@@ -60,9 +60,22 @@ fn advance(
     if check_name(&name).is_err() || [LOST_CURSORS, COMPACTION_SUBSCRIPTION].contains(&name.as_str()) {
         return;
     }
+    let kept = subs.get(&name).and_then(|sub| uncopied::end(subs, topic, sub, from));
+    if let Some(end) = kept.filter(|end| *end < below) {
+        uncopied::pass_copies(subs, &name, from, end);
+    }
     if let Some(sub) = subs.by_name.get_mut(&name) {
         let old_floor = sub.acks.floor();
-        if sub.is_durable() && !sub.fenced && sub.acks.advance_floor(below, &sub.log(topic)) {
+        let log = sub.log(topic);
+        let has_moved = match kept {
+            _ if !sub.is_durable() || sub.fenced => false,
+            None => sub.acks.advance_floor(below, &log),
+            Some(end) => {
+                let first = sub.acks.next_unacked(end, &log).filter(|first| *first < below);
+                first.map(|first| sub.acks.ack_range(first, below, &log)).is_some()
+            }
+        };
+        if has_moved {
             acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
             sub.is_consumed_here = false;
         }
@@ -75,8 +88,8 @@ fn advance(
         }
         return;
     }
-    let image =
-        CursorImage { replicated: true, ..attach::new_cursor(topic, topic.positions(true).clamp(below)) };
+    let start = topic.positions(true).clamp(below);
+    let image = CursorImage { replicated: true, created_ms: 0, ..attach::new_cursor(topic, start) };
     let subscription = name.clone();
     let from = from.to_owned();
     // This may share a creation that is in progress at an earlier position.
@@ -117,6 +130,7 @@ pub(crate) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState) {
         }
         if link.updated.len() > 2 * subs.by_name.len() {
             link.updated.retain(|incarnation, _| replicated().any(|sub| sub.incarnation == *incarnation));
+            link.scanned.retain(|incarnation| link.updated.contains_key(incarnation));
         }
         for sub in replicated().filter(|sub| !sub.fenced) {
             let passed = replication.snapshots.passed(sub.floor(topic)).filter(|_| sub.is_consumed_here);

@@ -6,12 +6,15 @@
 //! | this one | starts and stops replicators as the policy says |
 //! | `markers` | replicated subscriptions |
 //! | `frontiers` | their positions between two snapshots |
+//! | `uncopied` | their backlog from before the replication |
 
 mod frontiers;
 pub(crate) mod markers;
+mod uncopied;
 
 use super::attach;
 use super::replication_state::{Link, Replication};
+use super::subscription::replicator_start::{PREPARED, starting_at};
 use super::table::{Subscriptions, links};
 use crate::state::TopicState;
 use crate::subscriptions::replication_state::Frontiers;
@@ -19,7 +22,7 @@ use geminga_broker_catalog::clusters::{is_replicator, subscription_name, target_
 use geminga_broker_rules::Reply;
 use geminga_broker_rules::replication::ReplicatorSnapshot;
 use geminga_broker_rules::replication::snapshots::Snapshots;
-use geminga_broker_storage::cursor::LOST_CURSORS;
+use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,6 +67,7 @@ pub(crate) fn reconcile(subs: &mut Subscriptions, topic: &mut TopicState) {
         match subs.get(&link.subscription) {
             sub if link.task.is_none() && sub.map_or(!is_persistent, |sub| !sub.is_being_deleted) => {
                 link.task = Some((subs.start_replicator)(topic, subs.resume.clone(), cluster));
+                adopt_prepared(subs, topic, &link.subscription);
             }
             None if is_persistent && !subs.creating.contains_key(&link.subscription) => {
                 create_cursor(subs, topic, link.subscription.clone());
@@ -94,16 +98,38 @@ fn then_reconcile(subs: &Subscriptions) -> Reply<()> {
 
 fn create_cursor(subs: &mut Subscriptions, topic: &mut TopicState, name: SubscriptionName) {
     let start = subs.by_name.get(LOST_CURSORS).map_or(topic.log.end(), |marker| marker.floor(topic));
-    let image = attach::new_cursor(topic, start);
+    let image = CursorImage { properties: starting_at(start), ..attach::new_cursor(topic, start) };
     let created = then_reconcile(subs);
     attach::create(subs, topic, name, image, created);
+}
+
+/// Whether an administrator may create this replicator's subscription, to have older messages copied too.
+pub(super) fn may_prepare(topic: &TopicState, name: &SubscriptionName) -> bool {
+    let clusters = topic.context.namespaces.clusters();
+    topic.name.is_persistent() && target_cluster(name).is_some_and(|it| clusters.remote().contains_key(it))
+}
+
+/// Makes a prepared subscription an ordinary replicator's, which is deleted when the policy drops its cluster.
+fn adopt_prepared(subs: &mut Subscriptions, topic: &TopicState, name: &SubscriptionName) {
+    let Some(sub) = subs.by_name.get_mut(name).filter(|sub| sub.properties.contains_key(PREPARED)) else {
+        return;
+    };
+    let Some(cursor) = sub.cursor else { return };
+    let properties = starting_at(sub.acks.floor());
+    sub.set_properties(properties.clone());
+    let cursors = subs.cursor_log();
+    topic.spawn(format!("properties of {name}"), async move {
+        let _repeated_at_the_next_load = cursors.update_properties(cursor, properties).await;
+    });
 }
 
 fn surplus_cursors(subs: &Subscriptions, targets: &[String]) -> Vec<SubscriptionName> {
     let is_surplus =
         |name| target_cluster(name).is_some_and(|cluster| targets.iter().all(|it| it != cluster));
     subs.iter()
-        .filter(|sub| !sub.is_being_deleted && is_surplus(&sub.name))
+        .filter(|sub| {
+            !sub.is_being_deleted && is_surplus(&sub.name) && !sub.properties.contains_key(PREPARED)
+        })
         .map(|sub| sub.name.clone())
         .collect()
 }
