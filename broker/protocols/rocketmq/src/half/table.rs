@@ -151,12 +151,12 @@ impl Table {
         }
     }
 
-    /// Ends the transactions that are too old or whose last check was not answered. Returns their ids and entries.
+    /// Ends the undecided transactions that are too old or whose last check was not answered. Returns their ids and entries.
     pub(super) fn expire(&mut self, now_ms: u64) -> Vec<(u64, Vec<Position>)> {
         let is_expired = |it: &&Transaction| {
             let is_exhausted = it.checks >= it.header.max_checks && it.next_check_ms <= now_ms;
             let is_old = now_ms.saturating_sub(it.header.first_check_ms) > AGE_MS_MAX;
-            (it.state == State::Undecided && is_exhausted) || (it.is_open() && is_old)
+            it.state == State::Undecided && (is_exhausted || is_old)
         };
         let expired: Vec<_> =
             self.by_id.values().filter(is_expired).map(|it| (it.header.id, it.positions.clone())).collect();
@@ -269,6 +269,7 @@ mod tests {
         assert_eq!([19, 20].map(|ms| table.expire(ms).len()), [0, 1]);
         assert!(commit(table, &undecided).is_err());
         assert!(table.list_due(&["t".into()], 1, 20)[0].is_committed);
+        assert!(table.expire(2 * AGE_MS_MAX).is_empty());
     }
 
     #[test]
