@@ -3,13 +3,17 @@
 import gzip
 import hashlib
 import os
+import zlib
 from collections.abc import Iterator
 
+import pulsar
 import pytest
 from rocketmq.grpc_protocol import definition_pb2, service_pb2
 
+from e2e.kafka.clients import pulsar_client
 from harness.names import unique
 from harness.server import PLAIN_PORTS, Server
+from harness.waiting import TIMEOUT_S
 
 from .clients import Client, bodies, refused
 
@@ -68,3 +72,17 @@ def test_a_body_that_the_node_client_cannot_get_is_reported_and_stays_in_its_gro
         with refused("MESSAGE_BODY_TOO_LARGE"):
             node.consumer(topic, "group").receive(1, invisible_s=0.1)
         assert bodies(other.consumer(topic, "group").consume(1)) == [body]
+
+
+def test_a_compressed_body_reaches_other_protocols_unpacked(server: Server) -> None:
+    topic, body = unique("topic"), b"text " * 2000
+    with Client(server.address) as producer, pulsar_client(server.url) as client:
+        for compress in (gzip.compress, zlib.compress):
+            producer.send(topic, compress(body), body_encoding="GZIP")
+        with refused("MESSAGE_CORRUPTED"):
+            producer.send(topic, gzip.compress(body)[:-9], body_encoding="GZIP")
+        with refused("MESSAGE_BODY_TOO_LARGE"):
+            producer.send(topic, gzip.compress(bytes(6 << 20)), body_encoding="GZIP")
+        consumer = client.subscribe(topic, "app", initial_position=pulsar.InitialPosition.Earliest)
+        for message in (consumer.receive(TIMEOUT_S * 1000) for _ in range(2)):
+            assert message.data() == body and "rocketmq.encoding" not in message.properties()

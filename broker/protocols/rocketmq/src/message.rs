@@ -1,8 +1,10 @@
 //! Converts between RocketMQ's messages and stored ones. The property names here are a stored format.
 
 use crate::wire::{self, Digest, DigestType, Encoding, MessageType, Resource, SystemProperties, Time};
+use bytes::Bytes;
 use geminga_broker_gateway::{Delivery, Message};
 use md5::{Digest as _, Md5};
+use std::io::Read;
 use std::net::SocketAddr;
 
 pub(crate) const PREFIX: &str = "rocketmq.";
@@ -14,7 +16,7 @@ pub(crate) const KEYS: &str = "rocketmq.keys";
 pub(crate) const TYPE: &str = "rocketmq.type";
 pub(crate) const BORN_HOST: &str = "rocketmq.born-host";
 pub(crate) const TRACE_CONTEXT: &str = "rocketmq.trace-context";
-/// `GZIP` if the producer compressed the body.
+/// `GZIP` if the stored body is compressed, as releases before 0.5 left it.
 pub(crate) const ENCODING: &str = "rocketmq.encoding";
 /// The topic from which a dead letter came.
 pub(crate) const ORIGIN_TOPIC: &str = "rocketmq.origin-topic";
@@ -50,6 +52,12 @@ pub(crate) fn set_property(message: &mut Message, name: &str, value: impl ToStri
     message.properties.push((name.to_owned(), value.to_string()));
 }
 
+/// Reads at most one byte more than the limit.
+pub(crate) fn read_limited(input: impl Read, bytes_max: usize) -> Option<Bytes> {
+    let mut out = Vec::new();
+    input.take(bytes_max as u64 + 1).read_to_end(&mut out).ok().map(|_| out.into())
+}
+
 /// Whether the producer has chosen a time of delivery, and not a delay level.
 pub(crate) fn is_timed(message: &Message) -> bool {
     property(message, TYPE) == Some(MessageType::Delay.as_str_name())
@@ -68,7 +76,6 @@ pub(crate) fn message_type(system: &SystemProperties) -> MessageType {
 pub(crate) fn to_stored(message: wire::Message) -> Message {
     let system = message.system_properties.unwrap_or_default();
     let kind = message_type(&system);
-    let is_gzip = system.body_encoding() == Encoding::Gzip;
     let fields = [
         (ID, system.message_id),
         (TAG, system.tag.unwrap_or_default()),
@@ -76,7 +83,6 @@ pub(crate) fn to_stored(message: wire::Message) -> Message {
         (TYPE, if kind == MessageType::Normal { "" } else { kind.as_str_name() }.to_owned()),
         (BORN_HOST, system.born_host),
         (TRACE_CONTEXT, system.trace_context.unwrap_or_default()),
-        (ENCODING, if is_gzip { Encoding::Gzip.as_str_name() } else { "" }.to_owned()),
     ];
     let set = fields.into_iter().filter(|(_, value)| !value.is_empty());
     Message {
@@ -185,7 +191,7 @@ mod tests {
             keys: vec!["k1".into(), "k2".into()],
             message_group: Some("g".into()),
             message_type: MessageType::Fifo.into(),
-            body_encoding: Encoding::Gzip.into(),
+            body_encoding: Encoding::Identity.into(),
             body_digest: Some(Digest { r#type: DigestType::Md5.into(), checksum }),
             born_host: "h".into(),
             born_timestamp: Some(Time::from_ms(1234)),
@@ -211,8 +217,16 @@ mod tests {
         assert_eq!(
             pairs.join(","),
             "rocketmq.message-id=id,rocketmq.tag=t,rocketmq.keys=k1 k2,rocketmq.type=FIFO,rocketmq.born-host=h,\
-             rocketmq.trace-context=c,rocketmq.encoding=GZIP,a=b,rocketmq.system.reconsumed=2,rocketmq.origin-topic=o"
+             rocketmq.trace-context=c,a=b,rocketmq.system.reconsumed=2,rocketmq.origin-topic=o"
         );
+    }
+
+    #[test]
+    fn a_body_that_is_stored_compressed_is_delivered_as_such() {
+        let properties = vec![("rocketmq.encoding".into(), "GZIP".into())];
+        let sent =
+            to_wire(Message { properties, ..Default::default() }, Resource::default(), Default::default());
+        assert_eq!(sent.system_properties.unwrap().body_encoding(), Encoding::Gzip);
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! Decodes a `SendMessage` request within limits, and checks its messages by RocketMQ's rules.
 
 use crate::grpc::{decode, malformed};
-use crate::message::{PREFIX, message_type};
-use crate::wire::{Code, Message, MessageType, Status, SystemProperties};
+use crate::message::{PREFIX, message_type, read_limited};
+use crate::wire::{Code, Encoding, Message, MessageType, Status, SystemProperties};
 use bytes::Bytes;
+use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 /// The most messages in a request or a response.
@@ -32,6 +33,7 @@ pub(crate) fn decode_batch(
     now_ms: u64,
 ) -> Result<(MessageType, Vec<Message>), Status> {
     let mut batch_type = None;
+    let mut unpacked_max = body_max;
     let mut messages = Vec::<Message>::with_capacity(1);
     while !request.is_empty() {
         let (field, wire_type) = decode_key(&mut request).map_err(malformed)?;
@@ -42,7 +44,8 @@ pub(crate) fn decode_batch(
         }
         let mut encoded = Bytes::new();
         prost::encoding::bytes::merge(wire_type, &mut encoded, &mut request, context).map_err(malformed)?;
-        let (kind, message) = decode_message(encoded, body_max, now_ms)?;
+        let (kind, mut message) = decode_message(encoded, body_max, now_ms)?;
+        decompress(&mut message, &mut unpacked_max)?;
         if let Some(first) = messages.first() {
             Code::PayloadTooLarge.unless(messages.len() < BATCH_MAX, "a batch has at most 1024 messages")?;
             let is_alike =
@@ -55,6 +58,30 @@ pub(crate) fn decode_batch(
         messages.push(message);
     }
     Ok((batch_type.ok_or_else(|| Code::MessageCorrupted.with("the request has no message"))?, messages))
+}
+
+/// Unpacks a compressed body, so that the clients of every protocol can read it. Takes its size from `bytes_left`.
+fn decompress(message: &mut Message, bytes_left: &mut usize) -> Result<(), Status> {
+    const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
+    let Some(system) = message.system_properties.as_mut().filter(|it| it.body_encoding() == Encoding::Gzip)
+    else {
+        return Ok(());
+    };
+    let packed = &message.body[..];
+    // Some of RocketMQ's clients send zlib's format under this name.
+    let body = if packed.starts_with(GZIP_MAGIC) {
+        read_limited(MultiGzDecoder::new(packed), *bytes_left)
+    } else {
+        read_limited(ZlibDecoder::new(packed), *bytes_left)
+    };
+    let body = body.ok_or_else(|| Code::MessageCorrupted.with("cannot decompress the body"))?;
+    Code::MessageBodyEmpty.unless(!body.is_empty(), "the body is empty")?;
+    *bytes_left = bytes_left.checked_sub(body.len()).ok_or_else(|| {
+        Code::MessageBodyTooLarge.with(format!("the decompressed body exceeds {bytes_left} bytes"))
+    })?;
+    system.set_body_encoding(Encoding::Identity);
+    message.body = body;
+    Ok(())
 }
 
 fn group(message: &Message) -> Option<&str> {

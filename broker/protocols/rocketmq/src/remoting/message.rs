@@ -5,14 +5,13 @@ use super::error::Result;
 use super::frame::take_sized;
 use crate::message::{
     BORN_ADDRESS, BORN_HOST, ID, KEYS, MESSAGE_GROUP, PREFIX, RECONSUMED, SYSTEM_PREFIX, TAG, TRACE_CONTEXT,
-    TYPE, USER_PREFIX, number, property, set_property,
+    TYPE, USER_PREFIX, number, property, read_limited, set_property,
 };
 use crate::settings::RETRY_DELAYS_SECONDS;
 use crate::validation::DELAY_MS_MAX;
 use crate::wire::MessageType;
 use bytes::{Buf as _, Bytes};
 use geminga_broker_gateway::{BATCH_MAX, Message};
-use std::io::Read;
 
 /// The numeric fields of a message. Each is absent if it is 0.
 pub(super) const FLAG: &str = "rocketmq.system.flag";
@@ -139,12 +138,6 @@ impl Sent<'_> {
         };
         plain.ok_or_else(|| MessageIllegal.with("cannot decompress the body"))
     }
-}
-
-/// Reads at most one byte more than the limit.
-pub(super) fn read_limited(input: impl Read, bytes_max: usize) -> Option<Bytes> {
-    let mut out = Vec::new();
-    input.take(bytes_max as u64 + 1).read_to_end(&mut out).ok().map(|_| out.into())
 }
 
 /// Splits the body of a batch. Each message has its size, two unused numbers and its flag in 4 bytes each. Its body and

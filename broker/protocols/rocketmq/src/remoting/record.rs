@@ -1,11 +1,11 @@
 //! The form in which Remoting's clients receive a message: that of a record in RocketMQ's commit log.
 
 use super::message::{
-    FLAG, NAME_END, PROPERTY_BYTES_MAX, PROPERTY_END, SHARED_NAMES, SYSTEM_FLAGS, TIMER_DUE, read_limited,
+    FLAG, NAME_END, PROPERTY_BYTES_MAX, PROPERTY_END, SHARED_NAMES, SYSTEM_FLAGS, TIMER_DUE,
 };
 use crate::message::{
     BORN_ADDRESS, ENCODING, ID, KEYS, MESSAGE_GROUP, ORIGIN_TOPIC, PREFIX, RECONSUMED, SYSTEM_PREFIX,
-    TRANSACTION_ID, TYPE, USER_PREFIX, number, property,
+    TRANSACTION_ID, TYPE, USER_PREFIX, number, property, read_limited,
 };
 use bytes::BufMut as _;
 use geminga_broker_gateway::Message;
