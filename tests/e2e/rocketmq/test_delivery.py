@@ -14,7 +14,7 @@ from harness.cluster import Cluster
 from harness.names import payloads, unique
 from harness.presets import cluster_up
 
-from .clients import Client, Consumer, Refused, bodies
+from .clients import Client, Consumer, Refused, bodies, refused
 from .servers import Target, cluster_admin
 
 geminga_only = pytest.mark.usefixtures("binary")
@@ -73,6 +73,22 @@ def test_a_group_changes_its_filter(client: Client, topic: str, consumer: Consum
         client.send(topic, b"unwanted", tag=unwanted)
         client.send(topic, b"wanted", tag=wanted)
         assert bodies(consumer.consume(1, filter_expression=expression)) == [b"wanted"]
+
+
+@geminga_only
+def test_a_second_filter_is_refused_while_the_first_is_in_use(client: Client, other: Client, topic: str) -> None:
+    first, second = ({"type": "TAG", "expression": tag} for tag in "ab")
+    client.send(topic, b"early", tag="a")
+    group = unique("group")
+    old, new = client.consumer(topic, group), other.consumer(topic, group)
+    assert bodies(old.consume(1, filter_expression=first)) == [b"early"]
+    client.send(topic, b"late", tag="a")
+    with refused("BAD_REQUEST"):
+        new.poll(filter_expression=second)
+    assert bodies(old.consume(1, filter_expression=first)) == [b"late"]
+    assert not old.poll(filter_expression=second)
+    client.send(topic, b"changed", tag="b")
+    assert bodies(new.consume(1, filter_expression=second)) == [b"changed"]
 
 
 def test_the_invisible_time_can_be_extended(client: Client, topic: str, consumer: Consumer) -> None:

@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep};
 const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 /// A poll with another FIFO setting restarts a task of this age. Links that disagree thus still make progress.
 const MODE_AGE_MIN: Duration = Duration::from_secs(2);
+/// A link that has polled within this time keeps other links from changing the filter. It exceeds the longest wait.
+const FILTER_USE: Duration = Duration::from_secs(30);
 
 pub(super) struct Task {
     subscription: SubscriptionHandle,
@@ -35,6 +37,8 @@ pub(super) struct Task {
     requests: Vec<(u64, LeaseRequest, Answer)>,
     /// The latest poll's filter, with its text.
     filter: Option<(String, Arc<Filter>)>,
+    /// The links whose latest poll had that filter, and when it arrived.
+    filter_users: BTreeMap<u64, Instant>,
     /// Where a non-durable subscription would continue after a move.
     position: Position,
     started_at: Instant,
@@ -78,6 +82,7 @@ impl Task {
             requests: Default::default(),
             filter: Default::default(),
             position,
+            filter_users: BTreeMap::new(),
             started_at: Instant::now(),
             is_used: true,
         })
@@ -145,6 +150,7 @@ impl Task {
                 self.links_changed = true;
             }
             Input::Detach(id) => {
+                self.filter_users.remove(&id);
                 let is_standing = self.links.remove(&id).is_some_and(|link| link.consume.is_standing);
                 self.links_changed = true;
                 self.flush();
@@ -186,7 +192,17 @@ impl Task {
                 return Err(GatewayError::not_ready());
             }
             if self.filter.as_ref().map(|(text, _)| text) != poll.filter.as_ref() {
+                self.filter_users.retain(|user, polled| *user != link && polled.elapsed() < FILTER_USE);
                 match poll.filter.as_deref().map(Filter::parse).transpose() {
+                    // What a filter rejects is acknowledged, so the other consumers would lose their messages.
+                    Ok(_) if !self.filter_users.is_empty() => {
+                        let current = self.filter.as_ref().map_or("*", |(text, _)| text);
+                        let text = format!(
+                            "other consumers of the group use the filter {current:?}. Use the same one, or stop them"
+                        );
+                        outlet.answer(id, Err(GatewayError::Refused(text)));
+                        return Ok(());
+                    }
                     Ok(parsed) => self.filter = poll.filter.clone().zip(parsed.map(Arc::new)),
                     Err(error) => {
                         outlet.answer(id, Err(TopicError::InvalidFilter(error).into()));
@@ -194,6 +210,7 @@ impl Task {
                     }
                 }
             }
+            self.filter_users.insert(link, Instant::now());
             answer.filter = self.filter.as_ref().map(|(_, filter)| filter.clone());
         }
         self.requests.push((link, request, answer));
