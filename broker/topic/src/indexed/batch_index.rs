@@ -168,9 +168,10 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
     let end = topic.log.end();
     let now_ms = topic.wall_ms();
     let resume = topic.resume.clone();
-    let has_pages = topic.context.level.allows(Level::SAFE_DEFAULTS);
+    let is_level_9 = topic.context.level.allows(Level::SAFE_DEFAULTS);
+    let end_index = topic.log.ledgers().filter(|_| is_level_9).map_or(0, |log| log.stored_indexes().end);
     let Some(index) = &mut topic.batches else { return };
-    let producers = index.producers.snapshot(now_ms, has_pages);
+    let producers = index.producers.snapshot(now_ms, is_level_9);
     index.applied = end;
     index.attempt_ms = now_ms;
     index.working += 1;
@@ -185,6 +186,7 @@ fn save(topic: &mut TopicState, reply: Option<Reply<()>>) {
         first_index: truncated.0,
         producers: producers.unpaged,
         has_forgotten: index.producers.has_forgotten,
+        end_index,
     };
     // The snapshot comes last, because a crash may keep only the first changes.
     let mut changes = index.times.take_changes(topic.log.first_position().ledger);
@@ -220,8 +222,14 @@ mod tests {
         producers.store(BatchSequence { producer: 7, epoch: 1, first: 2 }, 3, 4, 5);
         let positions = vec![1, 2, 3, 4, 5, 6];
         let producers = producers.snapshot(5, true).unpaged;
-        let snapshot =
-            Snapshot { version: VERSION, positions, first_index: 9, producers, has_forgotten: true };
+        let snapshot = Snapshot {
+            version: VERSION,
+            positions,
+            first_index: 9,
+            producers,
+            has_forgotten: true,
+            end_index: 0,
+        };
         let golden = [
             8, 1, 18, 6, 1, 2, 3, 4, 5, 6, 24, 9, 34, 14, 8, 7, 16, 1, 24, 5, 34, 6, 8, 2, 16, 3, 24, 4, 40,
             1,

@@ -6,6 +6,7 @@
 //! | `topics` | that table |
 //! | `bundles`, `cursor_logs`, `storage`, `object_class` | the things that a load needs |
 //! | `metadata_changes`, `sweep` | lost bundles, changed policies and deleted namespaces |
+//! | `rollback` | the offsets that a rollback of the metadata has erased |
 //! | `deletion` | an owner's part in a deletion that spans topics |
 //! | `survey`, `unloaded_topics` | the size, backlog and deadlines of topics that are not loaded |
 //! | `transaction_router`, `membership` | requests about transactions; the running brokers |
@@ -17,6 +18,7 @@ mod deps;
 mod membership;
 mod metadata_changes;
 mod object_class;
+mod rollback;
 mod start;
 pub mod storage;
 pub mod survey;

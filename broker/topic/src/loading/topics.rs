@@ -2,6 +2,7 @@
 
 use super::bundles::Bundles;
 use super::cursor_logs::CursorLogs;
+use super::rollback;
 use super::storage::Storage;
 use crate::context::TopicContext;
 use crate::handle::TopicHandle;
@@ -15,6 +16,7 @@ use geminga_broker_catalog::{Changes, NonPersistentRecords};
 use geminga_broker_cluster::ownership::Grant;
 use geminga_broker_cluster::placement::LoadMeter;
 use geminga_broker_rules::TopicError;
+use geminga_broker_storage::managed_ledger::import::Import;
 use geminga_broker_storage::managed_ledger::{self as ml, ManagedLedger};
 use geminga_common::error::Code;
 use geminga_common::ids::OwnerEpoch;
@@ -333,7 +335,7 @@ impl Topics {
         let cursors = self.cursor_logs.get(grant).await?;
         let mailbox = TopicMailbox::new();
         let ledger = self.in_load_slot(self.open_ledger(name, grant, create, mailbox.log_events())).await?;
-        let ledger = if crate::offloader::restore::is_needed(&ledger) {
+        let mut ledger = if crate::offloader::restore::is_needed(&ledger) {
             let deps = self.storage.ledger_deps(grant.epoch, grant.guard.clone());
             Box::pin(crate::offloader::restore::run(deps, name, &cursors, mailbox.log_events())).await?
         } else {
@@ -341,6 +343,12 @@ impl Topics {
         };
         let (subscriptions, attachments) =
             cursors.topic(ledger.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
+        if let Some(index) = rollback::erased_end(&ledger, &attachments, self.context.rollback_boundary) {
+            let deps = self.storage.ledger_deps(grant.epoch, grant.guard.clone());
+            let record = Import { deps, topic: name.clone(), target: self.storage.ledgers.default_target() };
+            Box::pin(rollback::continue_at(record, index)).await?;
+            ledger = Box::pin(self.open_ledger(name, grant, false, mailbox.log_events())).await?;
+        }
         let size = self.context.quotas.storage.track(&grant.bundle, grant.epoch, name);
         let load = self.load_meter.track(&grant.bundle);
         let transactions = StoredState::decode(&attachments)?;

@@ -26,6 +26,9 @@ pub(crate) struct Snapshot {
     pub(crate) producers: Vec<Producer>,
     #[prost(bool, tag = "5")]
     pub(crate) has_forgotten: bool,
+    /// The index after the last message that the snapshot covers. Below cluster level 9, it is 0.
+    #[prost(uint64, tag = "6")]
+    pub(crate) end_index: u64,
 }
 
 #[derive(PartialEq, Eq)]
