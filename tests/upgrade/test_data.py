@@ -21,10 +21,8 @@ from .state import RESTORED, call_each, having
 
 
 def marks(release: Release, kind: str) -> list[pytest.MarkDecorator]:
-    """Since 0.3, a fixture has nearly all state of the next release's and takes as long, so it moves to a later tier."""
-    if release in RELEASES[2:-1]:
-        return [pytest.mark.long if kind == "cluster" else pytest.mark.full]
-    return [pytest.mark.full] if kind == "cluster" else []
+    """Since 0.3, a fixture has nearly all state of the next release's, so the default tier opens only the newest."""
+    return [pytest.mark.full] if kind == "cluster" or release in RELEASES[2:-1] else []
 
 
 FIXTURES = [

@@ -12,6 +12,7 @@ use crate::task::{Exit, LoadedTopic, TopicMailbox, TopicTask, non_persistent};
 use crate::transactions::StoredState;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use geminga_bookie_client::ledgers::Ledgers as _;
 use geminga_broker_catalog::{Changes, NonPersistentRecords};
 use geminga_broker_cluster::ownership::Grant;
 use geminga_broker_cluster::placement::LoadMeter;
