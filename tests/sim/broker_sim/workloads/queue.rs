@@ -81,6 +81,23 @@ impl Protocol for Sink {
         })
     }
 
+    fn home<'a>(
+        &'a self,
+        queue: &'a QueueSpec,
+    ) -> BoxFuture<'a, Result<u64, geminga_broker_amqp::queue::QueueError>> {
+        ready(Ok(queue.home)).boxed()
+    }
+
+    /// The queue is durable, so it needs no home.
+    fn move_home<'a>(
+        &'a self,
+        _: &'a QueueSpec,
+        _: u64,
+        _: u64,
+    ) -> BoxFuture<'a, Result<(), geminga_broker_amqp::queue::QueueError>> {
+        ready(Ok(())).boxed()
+    }
+
     fn interrupted(&self, _: &QueueSpec) {
         count(Seen::QueueStopped);
     }
