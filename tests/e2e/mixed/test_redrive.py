@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -174,3 +175,23 @@ def test_produce_keeps_its_messages_for_a_week(binary: str, context: Context) ->
     assert int(context.call("GET", path)["geminga.endsAt"]) >= now_ms + WEEK_MS
     context.call("PUT", path, properties | {"geminga.endsAt": str(now_ms)})
     wait_until(lambda: not stored_after_a_restart(context, topic), "the placeholder has ended")
+
+
+@pytest.mark.full
+def test_a_shutdown_during_a_redrive_sends_nothing_twice(context: Context, server: Server) -> None:
+    topic = context.topic()
+    source = f"{topic}-keep-DLQ"
+    context.call("PUT", f"{source}/subscription/inspect")
+    producer = context.producer(source, batching=True, block_if_queue_full=True)
+    for value in payloads(30_000):
+        producer.send_async(value, lambda *_: None, {"REAL_TOPIC": topic})
+    producer.flush()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(redrive, context, source)
+        wait_until(lambda: context.backlog(topic, "keep") > 0, "the redrive has begun")
+        server.stop(30)
+    server.start()
+    redrive(context, source)
+    context.producer(topic).send(b"end")
+    consumer = context.subscribe(topic, "keep")
+    assert sum(1 for _ in iter(lambda: receive(consumer).data(), b"end")) == 30_000

@@ -463,3 +463,18 @@ def test_key_shared_keeps_the_order_of_keys_in_copied_kafka_batches(world: World
         kafka.write("t", records[400:], batch_num_messages=1)
     wait_until(lambda: sum(map(len, received.values())) == 500, "all records have arrived")
     assert sorted(received.values()) == [[], [], list(range(500))]
+
+
+@pytest.mark.only_geminga
+def test_a_dead_letter_is_redriven_only_in_its_cluster(world: World) -> None:
+    east, west = world.pair()
+    topic, dead_letters = world.topic(east), world.topic(east, "t-billing-DLQ")
+    for site in (east, west):
+        for name, subscription in ((topic, "billing"), (dead_letters, "inspect")):
+            site.subscribe(name, subscription).close()
+    east.publish(dead_letters, [b"failed"], properties={"REAL_TOPIC": f"persistent://{topic}"})
+    east.await_replicated(dead_letters, west)
+    answers = [site.admin("POST", f"persistent/{dead_letters}/subscription/redrive/redrive", {}) for site in (east, west)]
+    assert [(len(it["redriven"]), len(it["skipped"])) for it in answers] == [(1, 0), (0, 1)]
+    east.publish(topic, [b"later"])
+    assert [receive(site.subscribe(topic, "billing")).data() for site in (east, west)] == [b"failed", b"later"]

@@ -77,6 +77,16 @@ def test_existing_topics_and_dead_letters_get_a_retention_unless_they_have_one(s
     assert minutes == [72 * 60, 72 * 60, 0, 72 * 60]
 
 
+def test_a_dead_letter_is_redriven_to_the_retry_topic_of_its_group(server: Server, remoting: Remoting) -> None:
+    remoting.publish(topic := unique("topic"), b"failed")
+    remoting.join(group := unique("group"), topic)
+    (record,) = remoting.read_queue(group, topic, 1)
+    remoting.call(wire.SEND_BACK, group=group, originTopic=topic, offset=record.log_offset, delayLevel=-1)
+    answer = server.rest("POST", f"{TOPICS}/%25DLQ%25{group}/subscription/redrive/redrive", {})
+    assert (list(answer["redriven"].values()), answer["skipped"]) == ([1], {})
+    assert [it.body for it in remoting.read_queue(group, f"%RETRY%{group}", 1)] == [b"failed"]
+
+
 def test_a_send_creates_a_deleted_topic_again(server: Server, remoting: Remoting) -> None:
     remoting.publish(topic := unique("topic"), b"old")
     server.rest("DELETE", f"{TOPICS}/{topic}/partitions?force=true")
