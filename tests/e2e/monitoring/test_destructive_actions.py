@@ -53,7 +53,10 @@ def test_a_client_of_one_partition_refuses_the_deletion_of_all(operator):
         assert operator.backlog(topic) == 9
         with closing(operator.client.create_producer(f"{topic}-partition-0")) as producer:
             producer.send(b"a refused deletion keeps no client out")
-    assert operator.run("topics", "delete", topic, "--yes") == (0, f"Done: delete topic persistent://{topic}. Dropped 10 messages.\n")
+    assert operator.run("topics", "delete", topic, "--yes") == (
+        0,
+        f"Done: delete topic persistent://{topic}. Dropped 10 messages.\n",
+    )
     assert operator.rest("GET", f"namespaces/{operator.namespace}/topics") == []
 
 

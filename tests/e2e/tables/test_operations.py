@@ -1,6 +1,5 @@
 """What operators do with tables, and what they see when a table is behind."""
 
-import functools
 import json
 import random
 from collections.abc import Iterator
@@ -237,12 +236,12 @@ def test_rows_expire(server: Server, kafka: Kafka, table: Table) -> None:
     kafka.write(table.topic, numbered(3))
     table.enable()
     table.copied(3)
-    for command in (["table", "enable", table.name, "--retention=1s"], ["policies", "set", table.name, "table", "retention=1s"]):
-        dry_run = functools.partial(admin, server, "topics", *command, "--dry-run")
-        wait_until(lambda dry_run=dry_run: "up to 3 rows" in dry_run(), "the rows are a second old")
-        assert "--yes" in admin(server, "topics", *command, status=1)
+    enable = ["topics", "table", "enable", table.name, "--retention=1s"]
+    wait_until(lambda: "up to 3 rows" in admin(server, *enable, "--dry-run"), "the rows are a second old")
+    for command in (enable, ["topics", "policies", "set", table.name, "table", "retention=1s"]):
+        assert "up to 3 rows" in admin(server, *command, status=1)
     assert len(table.rows()) == 3
-    admin(server, "topics", "table", "enable", table.name, "--retention=1s", "--yes")
+    admin(server, *enable, "--yes")
     table.wait_for(lambda status: status["rows"] == 0, "the rows have expired")
     table.enable()
     kafka.write(table.topic, numbered(1, 3))
