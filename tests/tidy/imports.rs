@@ -123,6 +123,7 @@ const INTERNAL_SESSIONS: &[&str] = &[
     "broker/protocols/kafka/src/share/offsets.rs",
     "broker/protocols/mqtt/src/connection/memberships.rs",
     "broker/protocols/mqtt/src/log/",
+    "broker/protocols/mqtt/src/shard/segment_store.rs",
     "broker/protocols/rocketmq/src/groups/link.rs",
     "broker/protocols/rocketmq/src/half/",
     "broker/protocols/rocketmq/src/timers/service.rs",

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use geminga_broker_cluster::ownership::Member;
+use geminga_broker_rules::TopicError;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 
@@ -166,4 +167,12 @@ pub struct BrokerAddresses {
     pub http_url: String,
     /// The broker's URL for the admin API over TLS, `https://…`, if it has one.
     pub http_url_tls: Option<String>,
+}
+
+/// The error for a failed request about consumer groups.
+pub(crate) fn groups_unavailable(error: TopicError) -> ApiError {
+    match error {
+        TopicError::NotReady => ApiError::Moving("a group coordinator is unavailable; try again".to_owned()),
+        error => ApiError::Unavailable(format!("cannot load consumer groups: {error}")),
+    }
 }

@@ -1,6 +1,6 @@
 //! Deletes topics, namespaces and subscriptions that span several owners: it asks all of them before it changes anything.
 
-use crate::api::{ApiError, StatsOptions};
+use crate::api::{ApiError, StatsOptions, groups_unavailable};
 use crate::fan_out::{FanOut, each};
 use crate::response::{RestError, RestResult, Retry};
 use crate::state::Rest;
@@ -81,7 +81,7 @@ pub(crate) async fn refuse_group_members(
     let is_read = |group: &GroupStatus, partition: &GroupPartition| {
         partition.member.is_some() || (group.state.is_rebalancing() && !group.members.is_empty())
     };
-    for group in groups.map_err(crate::resources::groups_unavailable)? {
+    for group in groups.map_err(groups_unavailable)? {
         if let Some(partition) = group.partitions.iter().find(|partition| is_read(&group, partition)) {
             return Err(RestError::precondition(format!(
                 "Topic has active producers/subscriptions: members of the Kafka group {} read {}",

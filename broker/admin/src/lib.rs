@@ -5,7 +5,8 @@
 //! | `server` | the HTTP server |
 //! | `routing` | the ordered route table, dispatch with authorization, OpenAPI, gzip |
 //! | `topic_calls` | REST operations on topics, for the admin requests of other protocols |
-//! | `console` | the web console |
+//! | `console`, `form_leases` | the web console; the bound on its records of sent forms |
+//! | `deletion` | deletions that span several owners |
 //! | `credentials` | the credentials in a request |
 //! | `resources` | routes and handlers, one file per resource |
 //! | `route`, `path_pattern` | the route type and its builder, path patterns |
@@ -42,6 +43,7 @@ mod explain;
 mod extract;
 mod fan_out;
 mod figures;
+mod form_leases;
 mod forward;
 mod function_table;
 mod functions;

@@ -126,7 +126,12 @@ async fn topic_creation_conflicts_with_namespace_deletion() {
         names.delete_namespace(&ns("public/default")).await,
         Err(NamespaceError::NamespaceNotEmpty(_))
     ));
-    assert!(names.check_load(&topic("t")).is_ok(), "the deletion mark is cleared");
+    assert!(names.check_load(&topic("t")).is_ok());
+    let removal =
+        Txn { compares: vec![guard.clone()], ops: vec![Op::delete(names.cluster_keys().topic(&topic("t")))] };
+    let removed = names.metadata().txn(removal).await.unwrap();
+    assert!(matches!(removed, TxnOutcome::Committed(_)), "the refused deletion has written nothing");
+    names.delete_namespace(&ns("public/default")).await.unwrap();
     // A topic-creation condition obtained before the namespace deletion began no longer holds.
     let late =
         Txn { compares: vec![guard], ops: vec![Op::put(names.cluster_keys().topic(&topic("u")), &b"x"[..])] };

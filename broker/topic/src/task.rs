@@ -703,12 +703,12 @@ impl TopicTask {
             }
             RecordChange::Delete(reply) => {
                 self.is_deleted = result.is_ok();
+                self.after_exit.push((reply, result));
+                self.end(&TopicError::NotReady);
                 if self.is_deleted {
                     self.subscriptions.clear();
                     self.topic.context.quotas.storage.remove(&self.topic.name, &self.topic.size);
                 }
-                self.after_exit.push((reply, result));
-                self.end(&TopicError::NotReady);
             }
         }
     }

@@ -14,11 +14,11 @@ from .test_operator_tools import get
 
 @pytest.fixture
 def geminga(binary, context):
-    def run(*arguments, stdin=""):
+    def run(*arguments, stdin="", status=0):
         command = [binary, *arguments, "--http", context.http]
         done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        assert done.returncode == status, done.stderr
+        return done.stderr if status else done.stdout
 
     return run
 
@@ -64,6 +64,7 @@ def test_counts_follow_filters_and_batch_indexes(context, geminga):
     report = context.call("POST", f"{topic}/subscription/some/analyzeBacklog")
     counts = [report[f"filter{verdict}{unit}"] for verdict in ("Accepted", "Rejected") for unit in ("Entries", "Messages")]
     assert counts == [2, 3, 1, 3]
-    for index, dropped in [(3, "3 messages"), (99, "no messages")]:
-        to = f"{first.ledger_id()}:{first.entry_id()}:-1:{index}"
-        assert f"drop {dropped}" in geminga("admin", "subscriptions", "seek", topic, "keep", "--to", to, "--dry-run")
+    seek = ["admin", "subscriptions", "seek", topic, "keep", "--dry-run", "--to"]
+    entry = f"{first.ledger_id()}:{first.entry_id()}:-1"
+    assert "drop 3 messages" in geminga(*seek, f"{entry}:3")
+    assert "has no message" in geminga(*seek, f"{entry}:99", status=1)

@@ -33,8 +33,6 @@ mod topic_pages;
 mod typed_fields;
 mod visit;
 
-pub(crate) use sent_forms::SentForms;
-
 use crate::origin;
 use crate::request::Request;
 use crate::response::{HttpResponse, RestError, RestResult};

@@ -1,15 +1,23 @@
 //! Turns the outcome of a console request into a response. Templates escape every value for HTML.
 
-use super::sent_forms;
 use crate::human;
 use crate::response::{HttpResponse, RestResult, empty_response, with_type};
 use axum::http::{HeaderValue, StatusCode, header};
 use geminga_broker_rules::iso_time::iso_utc;
 use geminga_common::names::percent_encode;
+use geminga_common::rng::Rng;
 use minijinja::value::Serde;
 use minijinja::{Environment, context};
 use serde_json::{Value, json};
 use std::sync::LazyLock;
+
+/// The random field by which a form that is sent again is recognised.
+pub(super) const ONCE_FIELD: &str = "once";
+
+/// The hidden field that every form with an action needs.
+fn once_field() -> String {
+    format!(r#"<input type="hidden" name="{ONCE_FIELD}" value="{:016x}">"#, Rng::from_system().next_u64())
+}
 
 /// Pages load only the console's own files, run no inline script, and cannot be framed.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -35,7 +43,7 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     templates
         .add_filter("time", |ms: u64| iso_utc(ms).replace('T', " ").chars().take(19).collect::<String>());
     templates.add_filter("url", |text: Option<String>| percent_encode(&text.unwrap_or_default()));
-    templates.add_function("once", || minijinja::Value::from_safe_string(sent_forms::field()));
+    templates.add_function("once", || minijinja::Value::from_safe_string(once_field()));
     let sources = files![
         "base.html",
         "parts.html",

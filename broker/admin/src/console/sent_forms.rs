@@ -3,8 +3,9 @@
 //! Each rendered form has a random field. The first request claims a digest of all fields in the metadata store, and
 //! later stores there where it has sent the browser. A repeated request goes to the same page.
 
-use super::render::Outcome;
+use super::render::{ONCE_FIELD, Outcome};
 use super::visit::Visit;
+use crate::form_leases::FormLeases;
 use crate::response::{RestError, RestResult};
 use axum::http::StatusCode;
 use bytes::Bytes;
@@ -12,32 +13,17 @@ use futures::future::BoxFuture;
 use geminga_broker_catalog::NamespaceError;
 use geminga_common::error::Code;
 use geminga_common::metadata::{Compare, LeaseId, MetaError, MetadataStore, Op, Txn, TxnOutcome};
-use geminga_common::rng::Rng;
-use parking_lot::Mutex;
-use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const FIELD: &str = "once";
 /// How long a form is remembered.
 const TTL: Duration = Duration::from_secs(600);
-/// The most forms that one broker keeps in the metadata store.
-const FORMS_MAX: usize = 1000;
 /// How long a repeated request waits for the first.
 const WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The record of an action that may or may not have taken effect. That of a running one is empty.
 const FAILED: &[u8] = b"failed";
-
-/// The leases of the forms that this broker has run, oldest first.
-#[derive(Default)]
-pub(crate) struct SentForms(Mutex<VecDeque<LeaseId>>);
-
-/// The hidden field that every form with an action needs.
-pub(super) fn field() -> String {
-    format!(r#"<input type="hidden" name="{FIELD}" value="{:016x}">"#, Rng::from_system().next_u64())
-}
 
 /// Runs `action` unless this form was sent before.
 pub(super) async fn once(
@@ -45,7 +31,7 @@ pub(super) async fn once(
     form: &str,
     action: BoxFuture<'_, RestResult<Outcome>>,
 ) -> RestResult<Outcome> {
-    if visit.field(FIELD).is_none() {
+    if visit.field(ONCE_FIELD).is_none() {
         return action.await;
     }
     let catalog = visit.dispatcher.core.catalog();
@@ -74,7 +60,7 @@ pub(super) async fn once(
         _ => None,
     };
     let _expires_anyway = match record {
-        Some(value) => remember(store, &visit.dispatcher.sent_forms, key, value, lease).await,
+        Some(value) => remember(store, &visit.dispatcher.form_leases, key, value, lease).await,
         None => store.lease_revoke(lease).await,
     };
     outcome
@@ -92,16 +78,12 @@ async fn claim(store: &dyn MetadataStore, key: &str) -> Result<Option<LeaseId>, 
 
 async fn remember(
     store: &dyn MetadataStore,
-    sent: &SentForms,
+    sent: &FormLeases,
     key: String,
     value: Bytes,
     lease: LeaseId,
 ) -> Result<(), MetaError> {
-    let oldest = {
-        let mut leases = sent.0.lock();
-        leases.push_back(lease);
-        (leases.len() > FORMS_MAX).then(|| leases.pop_front()).flatten()
-    };
+    let oldest = sent.add(lease);
     store.txn(Txn { compares: Vec::new(), ops: vec![Op::Put { key, value, lease: Some(lease) }] }).await?;
     match oldest {
         Some(lease) => store.lease_revoke(lease).await,

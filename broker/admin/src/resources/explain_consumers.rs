@@ -97,7 +97,8 @@ async fn topics_of(
             })?);
     }
     let query = GroupQuery { group: Some(name.to_string()), topic: None, detail: Detail::Offsets };
-    let groups = rest.backend.0.groups().query(namespace, query).await.map_err(super::groups::unavailable)?;
+    let groups =
+        rest.backend.0.groups().query(namespace, query).await.map_err(crate::api::groups_unavailable)?;
     let read =
         groups.iter().flat_map(|group| &group.partitions).map(|it| listed_name(&rest.namespaces, &it.topic));
     topics.extend(read.filter(|topic| may_explain(rest, topic)).map(|topic| topic.to_string()));

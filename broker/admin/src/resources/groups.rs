@@ -3,7 +3,7 @@
 //! A group is as visible as a subscription's stats, and deleting it needs access to the subscription of its name.
 
 use super::{namespace_path, topic_path};
-use crate::api::ApiError;
+use crate::api::{ApiError, groups_unavailable};
 use crate::extract::{KnownNamespace, KnownTopic};
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, typed};
@@ -13,7 +13,6 @@ use crate::state::Rest;
 use geminga_api::groups::{GroupDetails, GroupStatus, GroupSummary, ResetRequest, ResetResult};
 use geminga_broker_auth::{NamespaceOperation, Permission, Resource, TopicOperation};
 use geminga_broker_gateway::groups::{Deletion, GroupQuery, ResetPlan, ResetRefusal};
-use geminga_broker_rules::TopicError;
 use geminga_common::error::Code;
 use geminga_common::names::{NamespaceName, SubscriptionName, TopicName};
 
@@ -47,13 +46,6 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(crate) fn unavailable(error: TopicError) -> ApiError {
-    match error {
-        TopicError::NotReady => ApiError::Moving("a group coordinator is unavailable; try again".to_owned()),
-        error => ApiError::Unavailable(format!("cannot load consumer groups: {error}")),
-    }
-}
-
 fn not_found(group: &SubscriptionName) -> RestError {
     RestError::not_found(format!("{}: Consumer group {group} does not exist", Code::NOT_FOUND))
 }
@@ -73,7 +65,7 @@ async fn summaries(
         group_type: group.group_type,
         state: group.state,
     };
-    Ok(Json(groups.map_err(unavailable)?.into_iter().map(summary).collect()))
+    Ok(Json(groups.map_err(groups_unavailable)?.into_iter().map(summary).collect()))
 }
 
 async fn list(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<GroupSummary>>> {
@@ -91,14 +83,15 @@ async fn list_of_topic(
 async fn describe(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<GroupDetails>> {
     let name = req.subscription()?;
     let query = GroupQuery { group: Some(name.as_str().to_owned()), ..GroupQuery::default() };
-    let mut found = rest.backend.0.groups().query(&namespace.name, query).await.map_err(unavailable)?;
+    let mut found =
+        rest.backend.0.groups().query(&namespace.name, query).await.map_err(groups_unavailable)?;
     let status = found.pop().ok_or_else(|| not_found(&name))?;
     Ok(Json(GroupDetails { lag: status.lag(), status }))
 }
 
 async fn delete(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
     let name = req.subscription()?;
-    match rest.backend.0.groups().delete(&namespace.name, name.as_str()).await.map_err(unavailable)? {
+    match rest.backend.0.groups().delete(&namespace.name, name.as_str()).await.map_err(groups_unavailable)? {
         Deletion::Deleted => Ok(NoContent),
         Deletion::NotFound => Err(not_found(&name)),
         Deletion::HasMembers => Err(RestError::precondition(format!(
@@ -127,7 +120,7 @@ async fn reset(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestRe
         ResetRefusal::HasMembers => precondition("has members. Stop its consumers first"),
         ResetRefusal::Full => precondition("has a full coordinator. Delete unused groups first"),
     };
-    let plan = groups.plan_reset(namespace, name.as_str(), only, to).await.map_err(unavailable)?;
+    let plan = groups.plan_reset(namespace, name.as_str(), only, to).await.map_err(groups_unavailable)?;
     let ResetPlan { members, changes } = plan.map_err(refused)?;
     if changes.is_empty() {
         return Err(precondition("has no offset to move. Name a topic, and a position other than a shift"));
@@ -141,7 +134,7 @@ async fn reset(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestRe
         groups
             .reset(namespace, name.as_str(), changes.clone())
             .await
-            .map_err(unavailable)?
+            .map_err(groups_unavailable)?
             .map_err(refused)?;
     }
     let skipped = changes.iter().map(|it| it.skipped).sum();

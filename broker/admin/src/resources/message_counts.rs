@@ -1,6 +1,6 @@
 //! The number of messages in a topic or a backlog. Stats count entries, and a batch is one entry.
 
-use super::subscriptions::{Subscription, found};
+use super::subscriptions::{MUST_EXIST, Subscription, found, require_message};
 use super::topic_path;
 use super::topics::{or_unused, refuse_partitioned};
 use crate::query::{Query, QueryKind};
@@ -11,7 +11,6 @@ use crate::state::Rest;
 use geminga_api::MessageCount;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_topic::BacklogRange;
-use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::TopicName;
 
@@ -21,8 +20,6 @@ const TIME: Query =
 const LEDGER: Query = Query::new("beforeLedger", QueryKind::Integer, "Stop at a message of this ledger.");
 const ENTRY: Query = Query::new("beforeEntry", QueryKind::Integer, "The entry of that message; default 0.");
 const INDEX: Query = Query::new("beforeIndex", QueryKind::Integer, "Its index in the batch; default 0.");
-pub(super) const MUST_EXIST: Query =
-    Query::flag("mustExist", "Refuse the id of a message that the topic does not have (Geminga extension).");
 const PER_PARTITION: &str = "Messages are counted per partition; name one as TOPIC-partition-N";
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -74,24 +71,6 @@ async fn unacked(
     };
     let range = BacklogRange { before, entries: number(req, ENTRIES)? };
     Ok(Json(found(rest, topic, name, rest.backend.count_messages(topic, Some((name, range))).await)?))
-}
-
-/// A seek to a mistyped id would otherwise go to the next message or to the end, and drop the backlog before it.
-pub(super) async fn require_message(
-    rest: &Rest,
-    topic: &TopicName,
-    at: Position,
-    index: u32,
-) -> RestResult<()> {
-    let entry = or_unused(rest, topic, rest.backend.entry(topic, at).await, || None)?;
-    if entry.is_some_and(|read| index < read.entry.header.messages.max(1)) {
-        return Ok(());
-    }
-    let id = if index == 0 { at.to_string() } else { format!("{at} with the index {index}") };
-    Err(RestError::precondition(format!(
-        "{}: {topic} has no message {id}. Use an id that browsing the topic shows",
-        Code::INVALID_POSITION
-    )))
 }
 
 fn number<T: std::str::FromStr>(req: &Request, parameter: Query) -> RestResult<Option<T>> {

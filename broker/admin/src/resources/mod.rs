@@ -67,7 +67,6 @@ pub(super) mod users;
 pub(super) mod websocket;
 
 pub(crate) use applied_policies::has_initial_value;
-pub(crate) use groups::unavailable as groups_unavailable;
 
 use crate::state::require_level;
 use schemars::JsonSchema;

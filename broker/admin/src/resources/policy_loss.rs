@@ -35,12 +35,12 @@ const TABLE: &str = "table";
 const NO_LOSS: PolicyLoss = PolicyLoss { messages: 0, exact: true, rows: 0 };
 
 pub(crate) fn routes() -> Vec<Route> {
-    let write = PolicyOperation::Write("retention");
+    let read = PolicyOperation::Read("retention");
     vec![
-        Route::new(GET, namespace_path("/policyLoss"), Permission::NamespacePolicy(write), of_namespace)
+        Route::new(GET, namespace_path("/policyLoss"), Permission::NamespacePolicy(read), of_namespace)
             .query(&[POLICY, VALUE])
             .doc("Count the messages that a change of a namespace's policy would drop (Geminga extension)"),
-        Route::new(GET, topic_path("/policyLoss"), Permission::TopicPolicy(write), of_topic)
+        Route::new(GET, topic_path("/policyLoss"), Permission::TopicPolicy(read), of_topic)
             .query(&[POLICY, VALUE, ON_NAMESPACE])
             .doc("Count the messages that a change of a topic's policy would drop (Geminga extension)"),
     ]

@@ -1,6 +1,5 @@
 //! Subscriptions of a topic, or of all partitions of a partitioned topic.
 
-use super::message_counts::{MUST_EXIST, require_message};
 use super::topics::{
     FORCE, each_target, is_partition, or_unused, partitions, partitions_of, refuse_partitioned,
 };
@@ -21,11 +20,15 @@ use futures::future::BoxFuture;
 use geminga_broker_auth::{Permission, TopicOperation};
 use geminga_broker_catalog::{NamespaceError, lenient_json};
 use geminga_broker_topic::UNCLAIMED_SUBSCRIPTION;
+use geminga_common::error::Code;
+use geminga_common::ids::Position;
 use geminga_common::names::{SubscriptionName, TopicName};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
+pub(super) const MUST_EXIST: Query =
+    Query::flag("mustExist", "Refuse the id of a message that the topic does not have (Geminga extension).");
 const REPLICATED: Query = Query::flag("replicated", "Let the subscription follow in other clusters.");
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -341,6 +344,24 @@ async fn expire_all(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) ->
         Ok(idle)
     });
     unless_expired(idle.await?.into_iter().flatten().collect())
+}
+
+/// A seek to a mistyped id would otherwise go to the next message or to the end, and drop the backlog before it.
+pub(super) async fn require_message(
+    rest: &Rest,
+    topic: &TopicName,
+    at: Position,
+    index: u32,
+) -> RestResult<()> {
+    let entry = or_unused(rest, topic, rest.backend.entry(topic, at).await, || None)?;
+    if entry.is_some_and(|read| index < read.entry.header.messages.max(1)) {
+        return Ok(());
+    }
+    let id = if index == 0 { at.to_string() } else { format!("{at} with the index {index}") };
+    Err(RestError::precondition(format!(
+        "{}: {topic} has no message {id}. Use an id that browsing the topic shows",
+        Code::INVALID_POSITION
+    )))
 }
 
 /// Returns the n-th entry of the backlog. A missing subscription is created at the earliest message, as in

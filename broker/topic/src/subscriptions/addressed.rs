@@ -9,12 +9,6 @@ use super::transactional;
 use crate::state::TopicState;
 use geminga_broker_catalog::reserved::addressee;
 use geminga_broker_storage::cursor::Holes;
-use geminga_broker_storage::managed_ledger::ReadEntry;
-
-/// Whether the entry is for another subscription.
-pub(super) fn is_for_another(sub: &Subscription, topic: &TopicState, entry: &ReadEntry) -> bool {
-    topic.context.formats.is_for_another(entry, Some(sub.name.as_str()))
-}
 
 /// Acknowledges new entries of a redrive's producer on the subscriptions that they are not for.
 pub(crate) fn stored(subs: &mut Subscriptions, topic: &TopicState, producer: &str, entries: &Holes) {

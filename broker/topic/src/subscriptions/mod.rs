@@ -23,7 +23,7 @@
 //! | `expiry` | deleting subscriptions that have had no consumer for too long |
 //! | `replication` | replicators and replicated subscriptions |
 //! | `table_copy` | the subscription of the topic's Iceberg table |
-//! | `unclaimed` | the placeholder that keeps messages for the first subscription |
+//! | `unclaimed`, `placeholder` | the placeholder that keeps messages for the first subscription; creating it |
 //! | `followers` | subscriptions that keep nothing beyond the retention |
 //! | `ephemeral_hold` | keeping the backlog of work queues that have no cursor |
 //! | `deleted_records` | skipping the records that Kafka clients have deleted |
@@ -53,6 +53,7 @@ mod followers;
 mod jms_drops;
 pub(crate) mod listing;
 mod persist;
+pub(crate) mod placeholder;
 mod queries;
 mod read_backoff;
 mod redelivery_counts;

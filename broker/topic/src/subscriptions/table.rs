@@ -246,7 +246,7 @@ impl Subscriptions {
         consumers.filter_map(|consumer| consumer.spec.sink.clone()).collect()
     }
 
-    /// Forgets all subscriptions, after their cursors have been deleted.
+    /// Forgets all subscriptions, after their topic has been deleted.
     pub(crate) fn clear(&mut self) {
         self.by_name = TrackedMap::default();
     }

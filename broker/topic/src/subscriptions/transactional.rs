@@ -2,7 +2,7 @@
 
 use super::subscription::Subscription;
 use super::table::Subscriptions;
-use super::{acks, addressed, filtering, persist};
+use super::{acks, filtering, persist};
 use crate::request::{Ack, AckedId, InTransaction};
 use crate::state::TopicState;
 use crate::subscriptions::reserved_names::not_found;
@@ -197,8 +197,10 @@ pub(super) fn without_hidden<'a>(
     topic: &TopicState,
     entries: &'a [ReadEntry],
 ) -> Cow<'a, [ReadEntry]> {
-    let is_hidden =
-        |entry: &ReadEntry| topic.is_aborted(entry.position) || addressed::is_for_another(sub, topic, entry);
+    let is_hidden = |entry: &ReadEntry| {
+        topic.is_aborted(entry.position)
+            || topic.context.formats.is_for_another(entry, Some(sub.name.as_str()))
+    };
     if !entries.iter().any(is_hidden) {
         return entries.into();
     }

@@ -26,6 +26,11 @@ pub(crate) type Wanted = (u32, Vec<u64>);
 /// A read with its result.
 pub(crate) type Fetched = (Wanted, Batch);
 
+/// The name of the row for a position.
+pub(super) fn name_of((partition, index): Position) -> String {
+    format!("{partition}/{index}")
+}
+
 pub(super) struct Loaded {
     pub(super) partition: u32,
     pub(super) stored: Arc<Stored>,

@@ -7,7 +7,7 @@
 //! committed message, because the floor passes aborted ones by itself. A floor above the boundary therefore shows that
 //! a policy or an administrator has dropped the older messages.
 
-use super::backlog::{FETCH_INDEXES_MAX, Position};
+use super::backlog::{FETCH_INDEXES_MAX, Position, name_of};
 use super::rows::{Changes, PARKED, ParkedRow, index_of};
 use super::segments::Segments;
 use crate::format::{self, Summary};
@@ -54,10 +54,6 @@ pub(crate) struct Parked {
     planned: Vec<u64>,
     /// The latest messages that the shard has matched since it was loaded.
     latest: Vec<u64>,
-}
-
-pub(super) fn name_of((partition, index): Position) -> String {
-    format!("{partition}/{index}")
 }
 
 fn raise(indexes: &mut Vec<u64>, partition: u32, index: u64) {

@@ -4,8 +4,7 @@
 //! change, and an overflow range is matched against the copy as it would be against the log. The first segment whose last index
 //! is at least a queued message's has that message, unless it is parked.
 
-use super::backlog::Position;
-use super::parked::name_of;
+use super::backlog::{Position, name_of};
 use super::rows::{Changes, ParkedRow, SEGMENT, SegmentBody, SegmentRow};
 use crate::format;
 use crate::log::Stored;

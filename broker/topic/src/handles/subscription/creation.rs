@@ -4,7 +4,8 @@ use crate::handle::TopicHandle;
 use crate::handles::subscription::SubscriptionHandle;
 use crate::request::Keep;
 use crate::state::TopicState;
-use crate::subscriptions::unclaimed::{self, COMPLETE_PROPERTY, UNCLAIMED_SUBSCRIPTION};
+use crate::subscriptions::placeholder;
+use crate::subscriptions::unclaimed::{COMPLETE_PROPERTY, UNCLAIMED_SUBSCRIPTION};
 use crate::subscriptions::{Subscriptions, admin, attach};
 use geminga_broker_rules::TopicError;
 use geminga_broker_storage::cursor::{CursorImage, LOST_CURSORS};
@@ -31,10 +32,10 @@ impl TopicHandle {
     /// Creates [`UNCLAIMED_SUBSCRIPTION`] unless the topic has a subscription. Readers and replicators do not count.
     pub async fn keep_unclaimed(&self) -> Result<(), TopicError> {
         self.with_subscriptions(|subs, topic, reply| {
-            if unclaimed::has_subscription(subs) || unclaimed::is_kept(subs, topic, Keep::UntilClaimed) {
+            if placeholder::has_subscription(subs) || placeholder::is_kept(subs, topic, Keep::UntilClaimed) {
                 return reply.send(Ok(()));
             }
-            unclaimed::keep(subs, topic, Keep::UntilClaimed, reply);
+            placeholder::keep(subs, topic, Keep::UntilClaimed, reply);
         })
         .await
     }

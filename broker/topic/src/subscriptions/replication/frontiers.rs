@@ -4,6 +4,7 @@
 //! [`Frontier`]. The other cluster reads from its own floor on, and acknowledges entries until one is not before the
 //! frontier. A busy subscription keeps passing snapshots, so it causes no such reads.
 
+use super::reading::{after, read};
 use super::uncopied;
 use crate::state::TopicState;
 use crate::state::continuation::Resume;
@@ -11,17 +12,10 @@ use crate::subscriptions::acks;
 use crate::subscriptions::replication_state::Report;
 use crate::subscriptions::subscription::Subscription;
 use crate::subscriptions::table::Subscriptions;
-use geminga_bookie_client::rpc::ReadClass;
 use geminga_broker_rules::replication::{Frontier, Marker, SourcePosition};
-use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
-use geminga_common::ids::{EntryId, Position};
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
-
-const READ_LIMIT: ReadLimit = ReadLimit { entries: 256, bytes: 1 << 20 };
-
-pub(super) fn after(position: Position) -> Position {
-    Position::new(position.ledger, EntryId(position.entry.0.saturating_add(1)))
-}
 
 fn own_cluster(topic: &TopicState) -> &str {
     topic.context.namespaces.clusters().names().own
@@ -29,23 +23,6 @@ fn own_cluster(topic: &TopicState) -> &str {
 
 fn own_position(topic: &TopicState, position: Position) -> SourcePosition {
     SourcePosition { incarnation: Some(topic.log.created_ms()), position }
-}
-
-/// Passes some entries from `from` on to `then`. It gets none after an error, which leaves the position to a later
-/// frontier or snapshot.
-pub(super) fn read(
-    resume: &Resume<Subscriptions>,
-    from: Position,
-    then: impl FnOnce(&mut Subscriptions, &TopicState, &[ReadEntry]) + Send + 'static,
-) {
-    resume.run(move |subs, topic| {
-        let from = topic.log.clamp(from);
-        let resume = subs.resume.clone();
-        let outcome = topic.log.read(from, READ_LIMIT, ReadClass::CatchUp);
-        topic.after_read(outcome, move |entries| {
-            resume.run(|subs, topic| then(subs, topic, &entries.unwrap_or_default()));
-        });
-    });
 }
 
 /// Sends the frontiers that are ready, and starts the scans that are due.

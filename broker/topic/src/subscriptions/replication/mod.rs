@@ -7,9 +7,11 @@
 //! | `markers` | replicated subscriptions |
 //! | `frontiers` | their positions between two snapshots |
 //! | `uncopied` | their backlog from before the replication |
+//! | `reading` | the reads of those two |
 
 mod frontiers;
 pub(crate) mod markers;
+mod reading;
 mod uncopied;
 
 use super::attach;

@@ -1,7 +1,7 @@
 //! Keeps a replicated subscription from passing the messages that were published before the replication began. The
 //! other cluster never had them, so no consumer there has received them.
 
-use super::frontiers::{after, read};
+use super::reading::{after, read};
 use crate::state::TopicState;
 use crate::state::continuation::Resume;
 use crate::subscriptions::acks;

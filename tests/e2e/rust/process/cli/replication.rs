@@ -36,7 +36,8 @@ fn a_peer_is_added_used_and_removed() -> Result<()> {
     cli.shows("admin topics policies get shop/eu/orders replicator-dispatch-rate", &["bytes=20MB"])?;
     cli.shows("admin topics stats shop/eu/orders", &["REPLICATES TO", "west no 1 "])?;
 
-    cli.ok("admin namespaces policies set shop/eu replication standalone")?;
+    cli.fails("admin namespaces policies set shop/eu replication standalone", &["drop 1 message"])?;
+    cli.ok("admin namespaces policies set shop/eu replication standalone --yes")?;
     cli.ok("admin tenants update shop --allowed-clusters standalone")?;
     cli.ok("admin clusters delete west")?;
     cli.fails("admin clusters get west", &["GM-1009", "west"])
