@@ -169,9 +169,12 @@ async fn a_client_that_arrives_during_the_deletion_is_told_to_retry() {
     it.cluster.bookies.faults(&bookie, |faults| faults.delay = Duration::from_secs(1));
     it.pass(11 * MINUTE).await;
     assert!(!it.exists().await, "the record goes first, and the cursors wait for the bookie");
-    let producer = it.core.session.producer(&it.name, Recorder::new().producer_spec(), None).await;
+    let (producer, consumer) = tokio::join!(
+        it.core.session.producer(&it.name, Recorder::new().producer_spec(), None),
+        it.subscribe("s", SubscriptionType::Shared)
+    );
     assert_eq!(producer.err(), Some(TopicError::NotReady));
-    assert_eq!(it.subscribe("s", SubscriptionType::Shared).await.err(), Some(TopicError::NotReady));
+    assert_eq!(consumer.err(), Some(TopicError::NotReady));
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(!it.exists().await);
 }
