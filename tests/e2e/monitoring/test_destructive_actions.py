@@ -271,7 +271,7 @@ def test_forms_trim_names_but_not_keys_or_the_names_of_existing_queues(operator,
 
 @pytest.mark.full
 def test_the_brokers_complete_a_deletion_that_a_crash_has_interrupted(binary, etcd, tmp_path):
-    with two_brokers(binary, tmp_path, "", lease_ms=3000) as cluster:
+    with two_brokers(binary, tmp_path, "") as cluster:
         with Operator(binary, [cluster.http], cluster.url, "") as operator:
             topic = operator.topic(partitions=200, messages=0)
         path = f"/admin/v2/persistent/{topic}/partitions"
