@@ -103,9 +103,15 @@ def test_deleting_a_group_counts_its_unread_messages(operator):
 
 def test_an_expiry_that_drops_messages_is_not_reported_as_refused(operator):
     topic = operator.topic(partitions=2)
-    operator.rest("POST", f"persistent/{topic}-partition-0/subscription/s/skip_all")
-    wait_until(lambda: operator.status("POST", f"persistent/{topic}/subscription/s/expireMessages/0") == 204, "an expiry")
-    assert operator.backlog(topic) == 0
+    producer = operator.client.create_producer(f"{topic}-partition-0")
+
+    def expires():
+        operator.rest("POST", f"persistent/{topic}-partition-0/subscription/s/skip_all")
+        producer.send(b"too young to expire")
+        return operator.status("POST", f"persistent/{topic}/subscription/s/expireMessages/1") == 204
+
+    wait_until(expires, "the other partition's messages have expired")
+    assert operator.backlog(f"{topic}-partition-1") == 0
 
 
 def test_a_peek_with_an_unknown_name_leaves_the_messages_to_the_first_consumer(operator):
