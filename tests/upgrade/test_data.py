@@ -19,6 +19,8 @@ from .documents import assert_contains
 from .releases import RELEASES, Release
 from .state import RESTORED, call_each, having
 
+pytestmark = pytest.mark.slow(6)
+
 
 def marks(release: Release, kind: str) -> list[pytest.MarkDecorator]:
     """Since 0.3, a fixture has nearly all state of the next release's, so the default tier opens only the newest."""

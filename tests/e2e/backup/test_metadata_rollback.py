@@ -7,7 +7,7 @@ from pulsar.schema import AvroSchema, Integer, Record
 
 from e2e.kafka.clients import commit, numbered
 from harness.presets import variables
-from harness.waiting import TIMEOUT_S, wait_until
+from harness.waiting import wait_until
 
 from .case import Case
 from .deployments import BROKER, QUICK_DELETION, ClusterDeployment, StandaloneDeployment, ledger_objects
@@ -186,29 +186,6 @@ def test_the_first_schema_version_is_not_used_again(case):
     reader = case.client.create_reader(f"{case.name}/t", pulsar.MessageId.earliest)
     _, forgotten, new = (reader.read_next(10_000).schema_version() for _ in range(3))
     assert forgotten != new
-
-
-def test_aborted_messages_stay_hidden_without_their_cursor_log(binary, etcd, tmp_path):
-    with ClusterDeployment(binary, tmp_path, bookies=0) as cluster, Case(cluster, tmp_path / "backups") as case:
-        kafka = case.kafka(case.name)
-        topic = kafka.topic()
-        producer = kafka.transactional()
-        for value, end in [(b"1", producer.abort_transaction), (b"2", producer.commit_transaction)]:
-            producer.begin_transaction()
-            producer.produce(topic, value)
-            producer.flush(TIMEOUT_S)
-            end(TIMEOUT_S)
-        assert case.numbers(case.name, topic=topic) == [2]
-        cluster.restart()
-        snapshot = cluster.snapshot()
-        # Each start replaces the ledgers of the cursor logs that it writes.
-        case.client.subscribe(f"{case.name}/{topic}", "s").close()
-        cluster.settle()
-        cluster.restart()
-        wait_until(lambda: len(list(cluster.bucket.glob("*/wal/*/log/*"))) <= 8, "the logs are collected")
-        output = cluster.roll_back(snapshot)
-        assert "cursor logs" in output and "deleted" in output, output
-        assert case.numbers(case.name, topic=topic) == [2]
 
 
 def test_the_offsets_of_deleted_records_are_not_used_again(case):

@@ -283,7 +283,9 @@ def test_the_status_and_a_promotion_work_through_every_broker(source: Kafka, clu
     topics = [source.topic() for _ in BROKERS]
     share_group = source.configure_group(unique("share"), share_auto_offset_reset="earliest")
     source.write(topics[0], numbered(1))
-    acquire(source.share_member(share_group, topics[0]), 1)
+    member = source.share_member(share_group, topics[0])
+    acquire(member, 1)
+    assert not any(member.commit_sync().values())
     path = f"/admin/v2/namespaces/{NAMESPACE}/mirror"
     settings = {"bootstrapServers": [source.address], "topics": "|".join(topics), "groups": share_group}
     cluster.rest(BROKERS[0], "PUT", path, settings)
@@ -302,10 +304,15 @@ def test_a_share_group_continues_at_its_start_offset(source: Kafka, mirror: Mirr
         member = leaving.share_member(group, topic)
         acquire(member, 4)
         assert not any(member.commit_sync().values())
-    source.write(topic, numbered(6, 4))
+        source.write(topic, numbered(1, 4))
+        acquire(member, 1)
+        assert not any(member.commit_sync().values())
+    source.write(topic, numbered(5, 5))
     mirror.run("start", "--source", source.address, "--topics", topic, "--groups", group)
     mirror.run("promote", topic)
-    assert [message.offset() for message in acquire(here.share_member(group, topic), 6)] == list(range(4, 10))
+    offsets = [message.offset() for message in acquire(here.share_member(group, topic), 5)]
+    # Kafka stores a start offset only with the next acknowledgement.
+    assert offsets[:5] in (list(range(4, 9)), list(range(5, 10)))
 
 
 def test_bad_settings_are_refused(mirror: Mirror) -> None:
