@@ -71,7 +71,7 @@ pub struct Remaining {
 pub struct Deletions<'a>(pub &'a Namespaces);
 
 impl<'a> Deletions<'a> {
-    /// Decides the deletion if `check` succeeds, and keeps new clients out meanwhile. Returns what is now decided.
+    /// Decides the deletion if `check` succeeds, and keeps new clients out meanwhile. Returns the decided deletions.
     /// If `check` fails, nothing has changed.
     pub async fn decide_after<E: From<NamespaceError>>(
         self,

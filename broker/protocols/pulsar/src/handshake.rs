@@ -52,7 +52,7 @@ pub(crate) async fn authenticate(
     Ok(Some(sender))
 }
 
-/// The limit to announce to a client. Pulsar's replicator is a Java client that cannot be told from others. It adds
+/// The limit to announce to a client. Pulsar's replicator looks like any other Java client. It adds
 /// metadata to each message, and drops the message if that exceeds the limit, as it would for every full chunk. Frames
 /// may exceed the limit by more than this margin, here and in Pulsar.
 fn announced_limit(library: ClientLibrary, max_message_size: usize) -> usize {

@@ -57,7 +57,7 @@ struct Progress {
     limits: HashMap<u64, Option<Limit>>,
 }
 
-/// What is known of a destination with a length limit or a backlog quota.
+/// The state of a destination with a length limit or a backlog quota.
 enum Limit {
     /// Below cluster level 9, a queue cannot tell.
     Unknown,
